@@ -54,7 +54,7 @@ use self::succession::{Protocol, Succession};
 use crate::Namespace;
 use crate::library::operations::Client;
 use crate::library::operations::inode::OpenFile;
-use crate::library::posix::{CellFs, Cells, Duties, FrontEnd, Ids, Outage, Root};
+use crate::library::posix::{CellFs, Cells, EnabledChecks, FrontEnd, Ids, Outage, Root};
 pub(crate) use crate::library::posix::{Scope, Unreported};
 use crate::runtime::recording::Trace;
 
@@ -130,7 +130,7 @@ impl FuseFs {
         Self {
             posix: CellFs::new(
                 Arc::clone(&client),
-                Duties { has_acls, drops_privileges, kernel_checks },
+                EnabledChecks { has_acls, drops_privileges, kernel_checks },
                 caches,
             ),
             root: router.root_for(client.cell()),

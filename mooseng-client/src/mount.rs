@@ -43,7 +43,7 @@ pub use self::control::{
     unmount, unmount_unsynced, upgrade_mount,
 };
 use self::early::{EarlyMount, Search};
-use self::options::Patience;
+use self::options::LeaderWait;
 pub use self::point::is_dead_mount;
 use self::startup::Startup;
 pub use self::tracer::Tracer;
@@ -102,7 +102,7 @@ fn work(args: &Args, channel: i32) -> anyhow::Result<ExitCode> {
         return Ok(mount_and_serve(args, Some(&supervisor)));
     }
     successor::run(&supervisor, message, files, args.stop_limits()?)
-        .inspect_err(|error| supervisor.tell(Kind::Refused, &format!("{error:#}")))?;
+        .inspect_err(|error| supervisor.send_text(Kind::Refused, &format!("{error:#}")))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -118,7 +118,7 @@ fn mount_and_serve(args: &Args, supervisor: Option<&Arc<Channel>>) -> ExitCode {
     }
     daemon::start_logging(settings.client.config.json_logs);
     daemon::raise_open_files();
-    memory::shield();
+    memory::protect_process();
     let detach = settings.detach;
     match serve(settings, key, supervisor) {
         Ok(()) => ExitCode::SUCCESS,
@@ -164,7 +164,7 @@ fn serve(
     }
     let target = Target { options, key, source, is_supervised: supervisor.is_some(), expects_all_squash };
     let startup = Startup::new(&target, supervisor, log, detach, stop_limits);
-    if let Patience::Limited(timeout) = patience {
+    if let LeaderWait::Limited(timeout) = patience {
         return startup.mount(&target.reach(timeout)?);
     }
     let search = Search::start(target.clone())?;

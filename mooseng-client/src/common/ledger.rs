@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 pub(crate) use self::log::{Log, Topic};
 #[cfg(feature = "fuse")]
 pub(crate) use self::record::{Handle, LockUse};
-pub(crate) use self::record::{Record, Risks, Standing};
+pub(crate) use self::record::{OwnerStatus, Record, Risks};
 pub(crate) use self::table::Slot;
 use self::table::Table;
 use crate::common::program::Program;

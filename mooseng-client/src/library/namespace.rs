@@ -217,7 +217,9 @@ impl Namespace {
         self.watcher.stop();
         self.reader.close();
         self.threads.join();
-        closed.and(self.clients.take_loss())
+        let loss = self.clients.take_loss();
+        closed?;
+        loss
     }
 }
 
@@ -242,12 +244,15 @@ fn in_parallel(clients: &[Arc<Client>], call: fn(&Arc<Client>) -> Result<()>) ->
         };
         let mut outcome = Ok(());
         for (client, thread) in clients.iter().map(start).collect::<Vec<_>>() {
-            outcome = outcome.and(match thread {
+            let result = match thread {
                 Ok(thread) => thread
                     .join()
                     .unwrap_or_else(|_| Err(ClientError::Failed { reason: "thread `cell` panicked".into() })),
                 Err(_) => call(client),
-            });
+            };
+            if outcome.is_ok() {
+                outcome = result;
+            }
         }
         outcome
     })

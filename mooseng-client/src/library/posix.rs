@@ -31,7 +31,7 @@ pub(crate) use self::ids::Ids;
 #[cfg(feature = "fuse")]
 pub(crate) use self::ids::Privilege;
 pub(crate) use self::names::Name;
-pub(crate) use self::outage::{Asked, Outage};
+pub(crate) use self::outage::{LeaderOutcome, Outage};
 pub(crate) use self::permissions::STICKY;
 pub(crate) use self::privileges::Cause;
 pub(crate) use self::root::Root;
@@ -63,7 +63,7 @@ pub(crate) trait FrontEnd: Debug + Send + Sync {
 
 /// Which rules apply here.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Duties {
+pub(crate) struct EnabledChecks {
     pub(crate) has_acls: bool,
     /// Whether set-user-ID and set-group-ID are cleared here at a change of owner, rather than by a kernel.
     pub(crate) drops_privileges: bool,
@@ -75,14 +75,18 @@ pub(crate) struct Duties {
 #[derive(Debug)]
 pub(crate) struct CellFs {
     pub(crate) client: Arc<Client>,
-    duties: Duties,
+    checks: EnabledChecks,
     front_end: Box<dyn FrontEnd>,
 }
 
 impl CellFs {
-    pub(crate) fn new(client: Arc<Client>, duties: Duties, front_end: impl FrontEnd + 'static) -> Self {
+    pub(crate) fn new(
+        client: Arc<Client>,
+        checks: EnabledChecks,
+        front_end: impl FrontEnd + 'static,
+    ) -> Self {
         client.admission.trust_permission_checks();
-        Self { client, duties, front_end: Box::new(front_end) }
+        Self { client, checks, front_end: Box::new(front_end) }
     }
 }
 

@@ -7,7 +7,7 @@ use clap::Parser;
 use mooseng_env::config::ConfigError;
 use mooseng_types::time;
 
-use super::options::{Options, Patience};
+use super::options::{LeaderWait, Options};
 use super::source::Source;
 use super::stop;
 use crate::common::config::discovery::{
@@ -53,7 +53,7 @@ pub(super) struct Settings {
     pub(super) client: ClientOptions,
     pub(super) source: Source,
     pub(super) log_file: Option<PathBuf>,
-    pub(super) patience: Patience,
+    pub(super) patience: LeaderWait,
     /// See [`Options::expects_all_squash`].
     pub(super) expects_all_squash: bool,
     pub(super) stop_limits: stop::Limits,

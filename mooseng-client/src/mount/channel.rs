@@ -104,7 +104,7 @@ impl Channel {
         }
     }
 
-    pub(super) fn tell(&self, kind: Kind, text: &str) {
+    pub(super) fn send_text(&self, kind: Kind, text: &str) {
         self.send(&Message::new(kind, text), &[]);
     }
 

@@ -34,21 +34,21 @@ pub(super) struct Target {
 }
 
 /// A cluster in which the mount has a session and a root.
-pub(super) struct Reached {
+pub(super) struct ConnectedCluster {
     pub(super) namespace: Arc<Namespace>,
     pub(super) mounted: Mounted,
 }
 
 impl Target {
     /// Connects, and tries again until `timeout` while there is no leader.
-    pub(super) fn reach(&self, timeout: Duration) -> Result<Reached> {
+    pub(super) fn reach(&self, timeout: Duration) -> Result<ConnectedCluster> {
         let mut ledger = Ledger::default();
         if self.is_supervised {
             ledger = new_ledger().inspect_err(warn_of_no_successor).unwrap_or_default();
         }
         let namespace = connect(&self.options, self.key.as_ref(), timeout, &ledger)?;
         let mounted = self.find_root(&namespace).inspect_err(|_| namespace.abort_start())?;
-        Ok(Reached { namespace, mounted })
+        Ok(ConnectedCluster { namespace, mounted })
     }
 
     fn find_root(&self, namespace: &Namespace) -> Result<Mounted> {

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use mooseng_env::{Clock as _, SystemClock, Threads};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use super::cluster::{NoLeader, Reached, Target};
+use super::cluster::{ConnectedCluster, NoLeader, Target};
 use super::place::Place;
 use super::{RECONNECT_PAUSE, kernel, stop};
 use crate::ClientError;
@@ -26,7 +26,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A thread that tries to reach the cluster until it succeeds, or until its receiver is dropped.
 pub(super) struct Search {
-    outcomes: Receiver<Result<Reached>>,
+    outcomes: Receiver<Result<ConnectedCluster>>,
     _threads: Threads,
 }
 
@@ -52,7 +52,7 @@ impl Search {
     }
 
     /// Returns the cluster if it answers at once, and an error if it refuses the mount.
-    pub(super) fn prompt_outcome(&self) -> Result<Option<Reached>> {
+    pub(super) fn prompt_outcome(&self) -> Result<Option<ConnectedCluster>> {
         match self.outcomes.recv_timeout(CALLER_WAIT) {
             Ok(Ok(reached)) => Ok(Some(reached)),
             Ok(Err(error)) if refusal(&error).is_some() => Err(error),
@@ -106,7 +106,7 @@ impl EarlyMount {
     }
 
     /// Keeps programs waiting until the cluster is reached. Returns `None` if the mount has ended before.
-    pub(super) fn wait(&self, target: &Target, search: &Search) -> Result<Option<Reached>> {
+    pub(super) fn wait(&self, target: &Target, search: &Search) -> Result<Option<ConnectedCluster>> {
         let clock = SystemClock::default();
         let mut room = WaitingRoom::new(self.device.as_fd(), &target.options)?;
         let mut last_refusal = None;

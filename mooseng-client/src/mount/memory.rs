@@ -13,7 +13,7 @@ const PR_SET_IO_FLUSHER: libc::c_int = 57;
 const SHARE_OF_LIMIT: u64 = 16;
 
 /// Protects this process and the threads that it starts from now on. That needs `CAP_SYS_RESOURCE`.
-pub(super) fn shield() {
+pub(super) fn protect_process() {
     // An administrator's own choice stays.
     if fs::read_to_string(OOM_SCORE).is_ok_and(|score| score.trim() == "0") {
         fs::write(OOM_SCORE, OOM_SCORE_LAST).ok();

@@ -28,7 +28,7 @@ const IGNORED: [&str; 15] = [
 
 /// What a new mount does while no leader answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum LeaderWait {
     /// It begins further attempts for this long after the first, and then fails.
     Limited(Duration),
     /// It mounts, and programs wait.
@@ -111,11 +111,11 @@ impl Options {
         }
     }
 
-    pub(super) fn patience(&self) -> Patience {
+    pub(super) fn patience(&self) -> LeaderWait {
         match self.mount_timeout {
-            Some(timeout) => Patience::Limited(timeout),
-            None if self.is_network_device => Patience::Unlimited,
-            None => Patience::Limited(Duration::ZERO),
+            Some(timeout) => LeaderWait::Limited(timeout),
+            None if self.is_network_device => LeaderWait::Unlimited,
+            None => LeaderWait::Limited(Duration::ZERO),
         }
     }
 }
@@ -164,8 +164,8 @@ mod tests {
     #[test]
     fn boot_time_mount_waits_for_masters() {
         let patience = |text| parse(text).unwrap().patience();
-        assert_eq!(patience("rw"), Patience::Limited(Duration::ZERO));
-        assert_eq!(patience("_netdev"), Patience::Unlimited);
-        assert_eq!(patience("mount_timeout=5m,_netdev"), Patience::Limited(Duration::from_secs(300)));
+        assert_eq!(patience("rw"), LeaderWait::Limited(Duration::ZERO));
+        assert_eq!(patience("_netdev"), LeaderWait::Unlimited);
+        assert_eq!(patience("mount_timeout=5m,_netdev"), LeaderWait::Limited(Duration::from_secs(300)));
     }
 }

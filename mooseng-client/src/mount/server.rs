@@ -75,9 +75,9 @@ impl Server {
         if let Some(supervisor) = self.supervisor.clone() {
             let asked = Arc::clone(&supervisor);
             let router = Arc::clone(&self.router);
-            router.succession.upgrades.connect(Box::new(move || asked.tell(Kind::Upgrade, "")), outcome);
-            supervisor.tell(Kind::Serving, "");
-            self.threads.spawn("supervised", move || obey(&supervisor, &router))?;
+            router.succession.upgrades.connect(Box::new(move || asked.send_text(Kind::Upgrade, "")), outcome);
+            supervisor.send_text(Kind::Serving, "");
+            self.threads.spawn("supervised", move || follow_supervisor(&supervisor, &router))?;
         }
         let monitored = Arc::clone(&self.router);
         let router = Arc::clone(&self.router);
@@ -121,20 +121,20 @@ fn log_features(features: &[(&str, bool)]) {
     tracing::info!(release, on = names(true).join(","), off = names(false).join(","), "kernel features");
 }
 
-fn obey(supervisor: &Channel, router: &Arc<Router>) {
+fn follow_supervisor(supervisor: &Channel, router: &Arc<Router>) {
     while let Some((message, _)) = supervisor.receive() {
         match message.kind() {
             Kind::Refused => router.succession.upgrades.refuse(&message.text),
             Kind::HandOver => match router.pause() {
                 Ok(()) => {
-                    supervisor.tell(Kind::HandedOver, "");
+                    supervisor.send_text(Kind::HandedOver, "");
                     // The kernel fails a request whose reader is killed, so the supervisor kills a stopped process.
                     kill_process(getpid(), Signal::STOP).ok();
                     // The signal may reach this thread last.
                     while supervisor.receive().is_some() {}
                     break;
                 }
-                Err(error) => supervisor.tell(Kind::Refused, &format!("{error:#}")),
+                Err(error) => supervisor.send_text(Kind::Refused, &format!("{error:#}")),
             },
             _ => {}
         }

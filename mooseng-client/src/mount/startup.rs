@@ -13,7 +13,7 @@ use mooseng_types::InodeId;
 use prost::Message as _;
 
 use super::channel::{Channel, Kind, Message};
-use super::cluster::{Reached, Target};
+use super::cluster::{ConnectedCluster, Target};
 use super::early::{EarlyMount, Search};
 use super::place::Place;
 use super::server::Server;
@@ -57,7 +57,7 @@ impl<'a> Startup<'a> {
     }
 
     /// Mounts a cluster that has been reached, and returns when the mount has ended.
-    pub(super) fn mount(self, reached: &Reached) -> Result<()> {
+    pub(super) fn mount(self, reached: &ConnectedCluster) -> Result<()> {
         let prepared = self.prepare(reached).inspect_err(|_| reached.namespace.abort_start())?;
         if let Err(error) = self.leave_caller() {
             tracing::error!(%error, "failed to go to the background; unmounting");
@@ -66,8 +66,8 @@ impl<'a> Startup<'a> {
         self.serve(prepared)
     }
 
-    fn prepare(&self, reached: &Reached) -> Result<Prepared> {
-        let Reached { namespace, mounted } = reached;
+    fn prepare(&self, reached: &ConnectedCluster) -> Result<Prepared> {
+        let ConnectedCluster { namespace, mounted } = reached;
         let server = Server::new(namespace, *mounted, self.supervisor)?;
         let mut config = namespace.config().clone();
         config.read_only |= namespace.export().is_some_and(|export| export.read_only);
@@ -115,7 +115,7 @@ impl<'a> Startup<'a> {
         self.serve(prepared)
     }
 
-    fn resume(&self, early: &EarlyMount, reached: &Reached) -> Result<Prepared> {
+    fn resume(&self, early: &EarlyMount, reached: &ConnectedCluster) -> Result<Prepared> {
         if early.kernel_checks && !reached.mounted.kernel_checks {
             tracing::warn!(
                 "the export squashes all users, but the kernel checks their own permissions too: add the option x-all-squash, and mount again"
@@ -139,7 +139,10 @@ impl<'a> Startup<'a> {
     fn leave_caller(&self) -> io::Result<()> {
         let leave = if self.supervisor.is_some() { background::leave_caller } else { background::detach };
         let detached = if self.detach { leave() } else { Ok(()) };
-        self.log.as_ref().map_or(Ok(()), background::redirect_log).and(detached)
+        if let Some(log) = &self.log {
+            background::redirect_log(log)?;
+        }
+        detached
     }
 
     fn serve(mut self, prepared: Prepared) -> Result<()> {

@@ -139,7 +139,7 @@ impl Mount {
             }
             if let Some((events, connection)) = unstarted.take() {
                 match &mount.supervisor {
-                    Some(supervisor) => supervisor.tell(Kind::Stopping, ""),
+                    Some(supervisor) => supervisor.send_text(Kind::Stopping, ""),
                     None => daemon::notify("STOPPING=1"),
                 }
                 mount.calls.enter(Phase::ReadOnly);

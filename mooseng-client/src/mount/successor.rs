@@ -40,7 +40,7 @@ pub(super) fn run(
     let mut options = setup.options()?;
     daemon::start_logging(options.config.json_logs);
     daemon::raise_open_files();
-    memory::shield();
+    memory::protect_process();
     let mut masters: Vec<String> = Vec::new();
     let learnt =
         shared.entries(Topic::Masters).into_iter().filter_map(|entry| String::from_utf8(entry.1).ok());
@@ -52,7 +52,7 @@ pub(super) fn run(
     options.config.masters = masters;
     if message.kind() == Kind::Prepare {
         shared.check()?;
-        rehearse(&setup, &options)?;
+        check_before_takeover(&setup, &options)?;
         supervisor.send(&Message::new(Kind::Prepared, ""), &[Program::own()?.0.as_fd()]);
     }
     while message.kind() != Kind::TakeOver {
@@ -117,7 +117,7 @@ fn reconnect(
 }
 
 /// Tries everything that leaves the running worker undisturbed.
-fn rehearse(setup: &Setup, options: &ClientOptions) -> Result<()> {
+fn check_before_takeover(setup: &Setup, options: &ClientOptions) -> Result<()> {
     ensure!(setup.protocol.can_resend, "upgrading a live mount needs Linux 6.9; unmount and mount it again");
     let accepted = setup.protocol.accepted(options, setup.mounted().kernel_checks)?;
     ensure!(accepted == setup.protocol, "the installed program lacks a FUSE feature in use; mount it again");

@@ -78,14 +78,14 @@ struct Supervisor {
 
 /// Runs workers with these arguments until the mount has ended, and returns the exit code of the last.
 pub(super) fn run(arguments: Vec<OsString>, detach: bool) -> Result<ExitCode> {
-    memory::shield();
+    memory::protect_process();
     let stops = watch(&[SIGTERM, SIGINT])?;
     let upgrades = watch(&[SIGUSR2])?;
     // If the caller has left this signal ignored, the kernel discards the workers' exit statuses.
     signal_hook::flag::register(SIGCHLD, Arc::default())?;
     let program = Program::own().context("find this program")?;
     let worker = Worker::spawn(&program.path(), &arguments).context("start the serving process")?;
-    worker.channel.tell(Kind::Mount, "");
+    worker.channel.send_text(Kind::Mount, "");
     let mut supervisor = Supervisor {
         arguments,
         detach,
@@ -282,14 +282,14 @@ impl Supervisor {
     fn hand_over(&mut self, program: Program) {
         if let Upgrade::Preparing(candidate, _) = std::mem::replace(&mut self.upgrade, Upgrade::None) {
             self.upgrade = Upgrade::Prepared(candidate, program);
-            self.worker.channel.tell(Kind::HandOver, "");
+            self.worker.channel.send_text(Kind::HandOver, "");
         }
     }
 
     fn refuse_upgrade(&mut self, reason: &str) {
         tracing::error!(reason, "not upgrading; the mount goes on as it was");
         self.cancel_upgrade();
-        self.worker.channel.tell(Kind::Refused, reason);
+        self.worker.channel.send_text(Kind::Refused, reason);
     }
 
     fn cancel_upgrade(&mut self) {

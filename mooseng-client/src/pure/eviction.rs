@@ -6,11 +6,11 @@ const SHARE: u32 = 8;
 
 /// Chooses the entries that stay, for `retain`.
 #[derive(Debug, Default)]
-pub(crate) struct Sieve {
+pub(crate) struct EvictionFilter {
     seen: u32,
 }
 
-impl Sieve {
+impl EvictionFilter {
     /// Whether the next entry stays.
     pub(crate) fn keeps(&mut self) -> bool {
         self.seen += 1;
@@ -34,8 +34,8 @@ mod tests {
             }
             misses += 1;
             if table.len() >= 1000 {
-                let mut sieve = Sieve::default();
-                table.retain(|_| sieve.keeps());
+                let mut filter = EvictionFilter::default();
+                table.retain(|_| filter.keeps());
             }
             table.insert(entry);
         }

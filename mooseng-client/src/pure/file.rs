@@ -385,20 +385,24 @@ impl File {
         self.accept(offset, data, mtime, false)
     }
 
-    fn accept(&mut self, offset: u64, data: &[u8], mtime: TimeNs, appended: bool) -> bool {
+    /// Buffers a write or an append. Returns whether a full piece is now ready to send.
+    fn accept(&mut self, offset: u64, data: &[u8], mtime: TimeNs, is_append: bool) -> bool {
+        // The fence later compares this count, to find out whether the data would overwrite another client's.
         if self.buffer.is_empty() {
-            self.fence.dirtied(self.content.others());
+            self.fence.dirtied(self.content.foreign_changes());
         }
+        // Pieces cached for reading stay valid only if the write lies beyond the end.
         if offset >= self.size {
             self.content.appended(self.size, self.is_clean());
         } else {
             self.content.touch();
         }
         self.cut_off.clear();
-        let full = self.buffer.write(offset, data, appended);
+
+        let has_full_piece = self.buffer.write(offset, data, is_append);
         self.size = self.size.max(offset + data.len() as u64);
         self.mtime = Some(mtime);
-        full
+        has_full_piece
     }
 
     /// Sets the mtime that the pending commit will send, when a program sets it after writing.

@@ -21,7 +21,7 @@ use mooseng_types::lock::{DELEGATIONS_MAX, Lock, LockKind, LockOwner, LockRange,
 
 use self::file::{FileLocks, Place, Totals};
 pub use self::job::{Action, CallKind, Conditions, Effect, Job, Outcome, Query};
-pub(crate) use self::records::Fate;
+pub(crate) use self::records::LockRecovery;
 pub use self::role::CellRole;
 use crate::Result;
 use crate::common::program::Program;

@@ -156,22 +156,22 @@ impl ChunkClient {
         grant: &Grant,
         offset: u64,
         data: &[u8],
-        how: WriteOptions,
+        options: WriteOptions,
     ) -> Result<(), Fault> {
         if let Some(code) = grant.code() {
             let split = Split::with_memory(code, data, |length| self.buffers.take_unbounded(length));
-            return self.write_shards(grant, offset, &split, how);
+            return self.write_shards(grant, offset, &split, options);
         }
-        let request = messages::write_chunk(grant, offset, data, how);
-        let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
+        let request = messages::write_chunk(grant, offset, data, options);
+        let timeout = if options.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
         let payload = [IoSlice::new(data)];
         self.chain_call(grant, &request, if data.is_empty() { &[] } else { &payload }, timeout)
     }
 
     /// Punches a hole on every server of the chain.
-    pub(crate) fn punch(&self, job: &WriteJob, how: WriteOptions) -> Result<(), Fault> {
-        let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
-        self.chain_call(&job.grant, &messages::sparse::punch_chunk(job, how), &[], timeout)
+    pub(crate) fn punch(&self, job: &WriteJob, options: WriteOptions) -> Result<(), Fault> {
+        let timeout = if options.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
+        self.chain_call(&job.grant, &messages::sparse::punch_chunk(job, options), &[], timeout)
     }
 
     /// Writes the shards. A sync finishes a shard, so it is a separate request.
@@ -180,17 +180,19 @@ impl ChunkClient {
         grant: &Grant,
         offset: u64,
         split: &Split<'_, Buffer>,
-        how: WriteOptions,
+        options: WriteOptions,
     ) -> Result<(), Fault> {
-        let each = WriteOptions { sync: false, ..how };
-        let blocks: Vec<_> =
-            grant.reachable().map(|(position, at)| (position, at, split.shard(position))).collect();
-        let requests = blocks.iter().map(|(position, at, blocks)| {
+        let each = WriteOptions { sync: false, ..options };
+        let blocks: Vec<_> = grant
+            .reachable()
+            .map(|(position, placement)| (position, placement, split.shard(position)))
+            .collect();
+        let requests = blocks.iter().map(|(position, placement, blocks)| {
             let payload = blocks.iter().map(|block| IoSlice::new(block)).collect();
-            (*at, messages::write_part(grant, *position, offset, blocks, each), payload)
+            (*placement, messages::write_part(grant, *position, offset, blocks, each), payload)
         });
         self.call_each(grant, requests.collect(), WRITE_TIMEOUT)?;
-        if how.sync { self.sync(grant) } else { Ok(()) }
+        if options.sync { self.sync(grant) } else { Ok(()) }
     }
 
     /// Sends each server its request, then receives the replies in turn.
@@ -202,15 +204,15 @@ impl ChunkClient {
     ) -> Result<(), Fault> {
         self.ensure_responsive(grant)?;
         let mut started = Vec::with_capacity(requests.len());
-        for (at, request, payload) in &requests {
-            let mut wait = Wait::new(self, at, timeout);
-            let sent = self.server(&at.address).take_idle().map(|mut stream| {
+        for (placement, request, payload) in &requests {
+            let mut wait = Wait::new(self, placement, timeout);
+            let sent = self.server(&placement.address).take_idle().map(|mut stream| {
                 let socket = Arc::clone(stream.writer().socket());
-                let keep_waiting = || wait.goes_on(&socket);
+                let keep_waiting = || wait.may_continue(&socket);
                 let sent = wire::Sent::send_while(
                     &self.metrics,
                     &mut stream,
-                    &at.address,
+                    &placement.address,
                     request,
                     payload,
                     keep_waiting,
@@ -221,9 +223,13 @@ impl ChunkClient {
         }
         // Receive all replies even after a failure, and return the first fault.
         let mut outcome = Ok(());
-        for ((at, request, payload), (wait, sent)) in requests.iter().zip(started) {
+        for ((placement, request, payload), (wait, sent)) in requests.iter().zip(started) {
             let done = self.call(grant, request, payload, wait, sent);
-            outcome = outcome.and(done.map_err(|fault| fault.or_of(at.server)));
+            if let Err(fault) = done
+                && outcome.is_ok()
+            {
+                outcome = Err(fault.or_of(placement.server));
+            }
         }
         outcome
     }
@@ -233,7 +239,7 @@ impl ChunkClient {
         if grant.parts.is_some() {
             let requests = grant
                 .reachable()
-                .map(|(position, at)| (at, messages::sync_shard(grant, position), Vec::new()));
+                .map(|(position, placement)| (placement, messages::sync_shard(grant, position), Vec::new()));
             return self.call_each(grant, requests.collect(), SYNC_TIMEOUT);
         }
         self.chain_call(grant, &messages::sync_chunk(grant), &[], SYNC_TIMEOUT)
@@ -298,28 +304,58 @@ impl ChunkClient {
         sent: Option<Sent<'_>>,
     ) -> Result<(), Fault> {
         let first = wait.at;
-        let responded = sent.and_then(|sent| self.receive_reply::<R>(sent, &mut wait));
+        let early_reply = sent.and_then(|sent| self.receive_reply::<R>(sent, &mut wait));
+        let result = match early_reply {
+            Some(result) => result,
+            None => self.exchange_with_first(grant, request, payload, &mut wait),
+        };
+
+        let now = self.clock.monotonic();
+        match result {
+            // A server replies only after the next one has, so the whole chain has executed the request.
+            Ok(_) => {
+                self.server(&first.address).liveness.lock().responded(now);
+                self.note_transfer(first.server, payload.iter().map(|slice| slice.len()).sum(), wait.begun);
+                Ok(())
+            }
+            Err(error) => Err(self.record_chain_failure(grant, R::NAME, &error, &wait, now)),
+        }
+    }
+
+    /// Sends a request to the server that `wait` is for, and waits for the reply.
+    fn exchange_with_first<R: Rpc>(
+        &self,
+        grant: &Grant,
+        request: &R,
+        payload: &[IoSlice<'_>],
+        wait: &mut Wait<'_>,
+    ) -> Result<R::Reply, CallError> {
+        let first = wait.at;
         let is_forwarded = grant.parts.is_none() && grant.servers.len() > 1;
         let repetition = if is_forwarded { Repetition::Forbidden } else { Repetition::Allowed };
-        let result = responded.unwrap_or_else(|| {
-            self.with_stream(first, repetition, |stream| {
-                wait.restart();
-                let socket = Arc::clone(stream.writer().socket());
-                let slice = self.timers.get().probe_after();
-                let keep_waiting = || wait.goes_on(&socket);
-                wire::call_while(&self.metrics, stream, &first.address, request, payload, slice, keep_waiting)
-                    .map_err(|error| self.with_total_wait(error, &wait))
-            })
-        });
-        let now = self.clock.monotonic();
-        let Err(error) = result else {
-            self.server(&first.address).liveness.lock().responded(now);
-            self.note_transfer(first.server, payload.iter().map(|slice| slice.len()).sum(), wait.begun);
-            return Ok(());
-        };
-        let mut fault = Fault::of(&error);
+        self.with_stream(first, repetition, |stream| {
+            wait.restart();
+            let socket = Arc::clone(stream.writer().socket());
+            let slice = self.timers.get().probe_after();
+            let keep_waiting = || wait.may_continue(&socket);
+            wire::call_while(&self.metrics, stream, &first.address, request, payload, slice, keep_waiting)
+                .map_err(|error| self.with_total_wait(error, wait))
+        })
+    }
+
+    /// Works out which server is at fault, and records that for later chains.
+    fn record_chain_failure(
+        &self,
+        grant: &Grant,
+        kind: &'static str,
+        error: &CallError,
+        wait: &Wait<'_>,
+        now: Duration,
+    ) -> Fault {
+        let first = wait.at;
+        let mut fault = Fault::of(error);
         if wait.has_timed_out {
-            tracing::warn!(kind = R::NAME, server = first.address, "a request timed out");
+            tracing::warn!(kind, server = first.address, "a request timed out");
         } else if matches!(error, CallError::Transport(_)) {
             if fault.cause == ChunkCause::Silent && self.has_starved(first) {
                 // As after any lost connection, the request is repeated with the same servers.
@@ -328,34 +364,39 @@ impl ChunkClient {
                 self.server(&first.address).liveness.lock().path_failed(now);
             }
         }
+
         if fault.cause == ChunkCause::Silent {
             // After the full timeout, any server of the chain may be the cause.
             if !wait.has_timed_out {
                 fault = fault.or_of(first.server);
             }
-            if let Some(at) = grant.servers.iter().find(|at| Some(at.server) == fault.server) {
-                self.server(&at.address).liveness.lock().found_silent(now);
+            // Without this record, every other chunk on that server would wait out its own timeout.
+            if let Some(silent) =
+                grant.servers.iter().find(|placement| Some(placement.server) == fault.server)
+            {
+                self.server(&silent.address).liveness.lock().found_silent(now);
             }
         }
-        let chunk = &grant.chunk;
+
         // Every snapshot voids the writers' tokens.
         if fault.cause != ChunkCause::TokenExpired {
+            let chunk = &grant.chunk;
             tracing::warn!(chunk = %chunk.chunk, version = %chunk.version, %fault, %error, "a write chain failed");
         }
-        Err(fault)
+        fault
     }
 
     /// Whether a connection has timed out only because this client's other ones fill its link. The kernel gives up on
     /// one that finds no room in the interface's queue for about 8 s.
-    fn has_starved(&self, at: &Placement) -> bool {
+    fn has_starved(&self, placement: &Placement) -> bool {
         let allowance = self.link_allowance();
         if allowance.is_zero() {
             return false;
         }
         let timeout = self.timers.get().probe();
         let recently = self.clock.monotonic().saturating_sub(timeout);
-        let has_responded = self.server(&at.address).liveness.lock().has_responded_since(recently);
-        has_responded || self.answers_probe(at, timeout + allowance.min(HANDSHAKE_MAX))
+        let has_responded = self.server(&placement.address).liveness.lock().has_responded_since(recently);
+        has_responded || self.answers_probe(placement, timeout + allowance.min(HANDSHAKE_MAX))
     }
 
     /// Receives the reply to a sent request. Returns `None` if the connection was closed, as an idle one may be.
@@ -365,13 +406,13 @@ impl ChunkClient {
         wait: &mut Wait<'_>,
     ) -> Option<Result<R::Reply, CallError>> {
         let (request, mut stream) = sent;
-        let at = wait.at;
+        let placement = wait.at;
         let socket = Arc::clone(stream.writer().socket());
         let slice = self.timers.get().probe_after();
         let result = request
-            .and_then(|request| request.receive::<R>(&mut stream, slice, || wait.goes_on(&socket), drop))
+            .and_then(|request| request.receive::<R>(&mut stream, slice, || wait.may_continue(&socket), drop))
             .map_err(|error| self.with_total_wait(error, wait));
-        let server = self.server(&at.address);
+        let server = self.server(&placement.address);
         match result {
             Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. })) => {
                 server.clear_idle();
@@ -379,7 +420,7 @@ impl ChunkClient {
             }
             Err(error @ CallError::Transport(_)) => {
                 abandon(stream);
-                Some(Err(self.lost(at, error)))
+                Some(Err(self.lost(placement, error)))
             }
             Err(refusal) => {
                 self.release_refused(&server, stream);
@@ -429,9 +470,9 @@ impl ChunkClient {
     pub(crate) fn order_chain(&self, grant: &mut Grant) {
         if grant.parts.is_none() {
             let now = self.clock.monotonic();
-            grant
-                .servers
-                .sort_by_cached_key(|at| self.server(&at.address).liveness.lock().is_unreachable(now));
+            grant.servers.sort_by_cached_key(|placement| {
+                self.server(&placement.address).liveness.lock().is_unreachable(now)
+            });
         }
     }
 
@@ -449,15 +490,15 @@ impl ChunkClient {
             return None;
         }
         let now = self.clock.monotonic();
-        for at in &grant.servers {
-            let server = self.server(&at.address);
+        for placement in &grant.servers {
+            let server = self.server(&placement.address);
             if !server.liveness.lock().was_recently_silent(now) {
                 continue;
             }
             let timeout = self.timers.get().brief_connect() + self.link_allowance().min(HANDSHAKE_MAX);
-            if !self.answers_probe(at, timeout) {
+            if !self.answers_probe(placement, timeout) {
                 server.liveness.lock().still_silent(self.clock.monotonic());
-                return Some(at.server);
+                return Some(placement.server);
             }
             server.liveness.lock().responded(self.clock.monotonic());
         }

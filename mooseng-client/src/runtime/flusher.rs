@@ -163,9 +163,9 @@ impl WriteBackQueue {
         self.pool.keep_one()
     }
 
-    /// See [`ThreadPool::relieve`].
-    pub(crate) fn relieve(&self, has_stalls: bool) {
-        self.pool.relieve(has_stalls);
+    /// See [`ThreadPool::add_spare_threads`].
+    pub(crate) fn add_spare_threads(&self, has_stalls: bool) {
+        self.pool.add_spare_threads(has_stalls);
     }
 
     /// Schedules a file that has had dirty data since `since`.

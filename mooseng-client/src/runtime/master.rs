@@ -5,7 +5,8 @@
 //! number, to the new leader. A frozen leader therefore costs an election, not a timeout. While a reply is overdue, the
 //! caller asks the other masters whether one of them leads, at first every 50 ms.
 //!
-//! The file is long because the client's state, its session and the numbering of its requests depend on each other.
+//! The modules `request` and `attempts` send and repeat requests. Most others have one typed function for each request
+//! of a subject, on a view such as [`MasterClient::namespace`] or [`MasterClient::files`].
 
 mod access;
 mod attempts;
@@ -21,6 +22,7 @@ mod names;
 mod pool;
 mod quotas;
 mod relay;
+mod request;
 mod reservations;
 mod restart;
 mod watch;
@@ -33,14 +35,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Entropy};
-use mooseng_protocol::attribution::Attributed;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
-use mooseng_protocol::rpc::Rpc;
-use mooseng_types::{FsError, SessionId};
+use mooseng_types::SessionId;
 use parking_lot::{Mutex, RwLock};
 
-use self::attempts::Limits;
 use self::pool::Pool;
 use self::watch::Connection;
 use super::cell_link::CellLink;
@@ -55,18 +54,14 @@ use super::wire::Identity;
 use crate::common::config::ClientOptions;
 use crate::common::interrupt;
 use crate::pure::cache::inline::Contents;
-use crate::pure::rpc::{AcrossSessions, Kind, ReadRouter, RequestIds, Timers, WithinSession};
+use crate::pure::rpc::{ReadRouter, RequestIds, Timers};
 use crate::pure::writeback::credits::Credits;
 use crate::{ClientError, Result};
 
 pub(crate) use self::followers::{FollowerAnswer, FollowerRead};
 pub(crate) use self::map_reader::MapReader;
-pub(crate) use self::watch::Watch;
+pub(crate) use self::watch::LeaderWatch;
 
-/// Maximum number of revocations of locks during one operation, so that it is not retried forever.
-const REVOCATIONS_MAX: u32 = 16;
-/// How long a request that waits for a lease keeps its number. The session's window of numbers cannot move past it.
-const RENUMBER_AFTER: Duration = Duration::from_millis(500);
 /// The random part of a connection's timeout. Clients still give up before servers and administrators do, so these get
 /// through any queue of clients.
 const CONNECT_JITTER_MS: u64 = 500;
@@ -95,7 +90,7 @@ pub(crate) struct MasterClient {
     instance: String,
     retry: Duration,
     timers: SharedTimers,
-    watch: Arc<Watch>,
+    watch: Arc<LeaderWatch>,
     router: Mutex<ReadRouter>,
     pool: Pool<Connection>,
     session: RwLock<Arc<Session>>,
@@ -144,7 +139,7 @@ impl MasterClient {
             retry: time_limit,
             timers: SharedTimers::new(Timers::FIRST_CONTACT),
             router: Mutex::new(ReadRouter::new(options.consistency, max_staleness)),
-            watch: Watch::new(&config.masters, Arc::clone(&metrics)),
+            watch: LeaderWatch::new(&config.masters, Arc::clone(&metrics)),
             metrics,
             pool: Pool::new(),
             session: RwLock::new(Arc::new(Session {
@@ -318,7 +313,7 @@ impl MasterClient {
     }
 
     /// Returns the shared leader hint.
-    pub(crate) fn watch(&self) -> &Arc<Watch> {
+    pub(crate) fn watch(&self) -> &Arc<LeaderWatch> {
         &self.watch
     }
 
@@ -346,13 +341,13 @@ impl MasterClient {
             read_epoch,
         };
         let sent = self.clock.unsuspended();
-        let reply = self.attempts(self.retry.into(), "open a session", || request.clone()).0?;
+        let reply = self.attempts(self.retry.into(), "open a session", || request.clone()).result?;
         let old = self.session().id;
         let timeout = Duration::from_millis(reply.timeout_ms.max(300).into());
         self.set_supports_packed(reply.packed);
         self.cell().gate.set_refused(reply.cell_read_only);
         self.credits.lock().void();
-        self.credits.lock().hear(reply.quotas.unwrap_or_default().parse(), sent);
+        self.credits.lock().apply_notice(reply.quotas.unwrap_or_default().parse(), sent);
         if old.raw() == reply.session {
             self.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
             tracing::info!(session = %old, "reclaimed the session");
@@ -375,167 +370,5 @@ impl MasterClient {
         tracing::info!(session = %session.id, timeout_ms = reply.timeout_ms, "session opened");
         *self.session.write() = Arc::new(session);
         Ok(())
-    }
-
-    /// Sends a read-only request.
-    fn query<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
-        self.flush_ops()?;
-        self.query_now(what, make)
-    }
-
-    /// Sends a read-only request without flushing delegated operations first.
-    fn query_now<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
-        self.request(Kind::Query, what, |session| {
-            self.attempts_in(session, self.retry.into(), what, || make(session.id.raw()))
-        })
-    }
-
-    /// Sends a mutating request. It is numbered, and every retry uses the same number.
-    fn mutate<R: Rpc>(&self, what: &'static str, make: impl Fn(pb::RequestMeta) -> R) -> Result<R::Reply> {
-        self.flush_ops()?;
-        self.numbered(Kind::Change, what, attributed(make))
-    }
-
-    /// Sends a mutating request that is never retried under another session.
-    fn mutate_bound<R: Rpc>(
-        &self,
-        what: &'static str,
-        make: impl Fn(pb::RequestMeta) -> R,
-    ) -> Result<R::Reply> {
-        self.flush_ops()?;
-        self.numbered(Kind::Bound, what, attributed(make))
-    }
-
-    fn numbered<R: Rpc>(
-        &self,
-        kind: Kind,
-        what: &'static str,
-        make: impl Fn(pb::RequestMeta) -> R,
-    ) -> Result<R::Reply> {
-        self.numbered_within(self.retry.into(), kind, what, make)
-    }
-
-    fn numbered_within<R: Rpc>(
-        &self,
-        limit: Limits,
-        kind: Kind,
-        what: &'static str,
-        make: impl Fn(pb::RequestMeta) -> R,
-    ) -> Result<R::Reply> {
-        let limit = Limits { outlasts_lockout: kind == Kind::Bound, renumber_after: RENUMBER_AFTER, ..limit };
-        let send_once = |session: &Session, limit: Limits| {
-            let number = self.revocations.await_handled(self.retry).map(|()| SequenceNumber::begin(session));
-            let number = match number.and_then(|number| self.revocations.check().map(|()| number)) {
-                Ok(number) => number,
-                Err(error) => return (Err(error), false),
-            };
-            let attempts = |limit| self.attempts_in(session, limit, what, || make(number.meta()));
-            match attempts(limit) {
-                // A master may still apply it, and only the reply updates this client's cache. The FUSE layer has
-                // released the caller.
-                (Err(ClientError::Interrupted), true) => {
-                    (interrupt::masked(|| attempts(limit.in_doubt())).0, true)
-                }
-                other => other,
-            }
-        };
-        let send = |session: &Session| {
-            let start = self.clock.monotonic();
-            let mut left = limit;
-            loop {
-                let (result, in_doubt) = send_once(session, left);
-                left = limit.after(self.clock.monotonic().saturating_sub(start));
-                if in_doubt
-                    || left.lease_held.is_zero()
-                    || !result.as_ref().is_err_and(|error| error.is(FsError::LeaseHeld))
-                {
-                    return (result, in_doubt);
-                }
-                if let Err(error) = interrupt::check() {
-                    return (Err(error), false);
-                }
-            }
-        };
-        for _ in 0..REVOCATIONS_MAX {
-            match self.request(kind, what, send) {
-                // It was not executed. It gets a new number unless it is fenced once the revocation is handled.
-                Err(error) if error.is(FsError::LocksRevoked) && self.revocations.check().is_ok() => {
-                    self.revocations.heard();
-                }
-                other => return other,
-            }
-        }
-        Err(FsError::LocksRevoked.into())
-    }
-
-    /// Tries a request under one session, which is reclaimed if it has lapsed.
-    fn attempts_in<R: Rpc>(
-        &self,
-        session: &Session,
-        limit: Limits,
-        what: &'static str,
-        make: impl Fn() -> R,
-    ) -> (Result<R::Reply>, bool) {
-        let mut call = WithinSession::default();
-        loop {
-            let renewals = self.renewals();
-            let limit = if call.is_in_doubt() { limit.in_doubt() } else { limit };
-            let (result, is_in_doubt) = self.attempts(limit, what, &make);
-            if !call.needs_renewal(&result, is_in_doubt) {
-                return (result, call.is_in_doubt());
-            }
-            if let Err(error) = self.renew(session.id, renewals) {
-                return (Err(error), call.is_in_doubt());
-            }
-            if !call.renewed(self.session().id == session.id) {
-                return (result, call.is_in_doubt());
-            }
-        }
-    }
-
-    /// Sends a request under the current session, and under later ones if its kind permits.
-    fn request<T>(
-        &self,
-        kind: Kind,
-        what: &'static str,
-        make: impl Fn(&Session) -> (Result<T>, bool),
-    ) -> Result<T> {
-        let mut request = AcrossSessions::new(kind, what);
-        loop {
-            let (result, is_in_doubt) = make(&self.session());
-            if let Some(result) = request.conclude(result, is_in_doubt) {
-                return result;
-            }
-        }
-    }
-}
-
-/// Makes a request name the user whose change this thread prepares.
-fn attributed<R>(make: impl Fn(pb::RequestMeta) -> R) -> impl Fn(pb::RequestMeta) -> Attributed<R> {
-    let user = Revocations::program().uid;
-    move |meta| Attributed::new(make(meta), &[user])
-}
-
-/// The sequence number of one request. Dropping it marks the request as completed.
-struct SequenceNumber<'a> {
-    session: &'a Session,
-    seq: u64,
-}
-
-impl<'a> SequenceNumber<'a> {
-    fn begin(session: &'a Session) -> Self {
-        let seq = session.ids.lock().begin();
-        Self { session, seq }
-    }
-
-    fn meta(&self) -> pb::RequestMeta {
-        let acked_below = self.session.ids.lock().acked_below();
-        pb::RequestMeta { session: self.session.id.raw(), seq: self.seq, acked_below }
-    }
-}
-
-impl Drop for SequenceNumber<'_> {
-    fn drop(&mut self) {
-        self.session.ids.lock().end(self.seq);
     }
 }

@@ -169,8 +169,10 @@ impl SharedOpQueue {
         })
     }
 
-    fn change<T>(&self, change: impl FnOnce(LocalChange<'_, Ack>) -> Option<(DelegatedOp, T)>) -> Option<T> {
+    /// Applies a change to the cache and queues its operation. Returns `None` if the masters must make the change.
+    fn change<T>(&self, apply: impl FnOnce(LocalChange<'_, Ack>) -> Option<(DelegatedOp, T)>) -> Option<T> {
         self.await_space();
+
         // Hold both locks, so that a recall of the directory finds every change made in it.
         let mut cache = self.meta_cache.enter();
         let when = OpTime { asked: self.meta_cache.stamp(), wall: self.clock.wall() };
@@ -178,15 +180,21 @@ impl SharedOpQueue {
         if state.closed {
             return None;
         }
-        let (change, result) = change(LocalChange::begin(&mut cache, &state.changes, when)?)?;
-        let slot = self.meta_cache.ledger.keep(Record::AtRisk(change.objects(), Risks::FSYNC | Risks::SYNC));
-        let author = self.meta_cache.ledger.keep_author(change.inode, Revocations::program());
-        let is_sooner = state.changes.changed_by(Revocations::program(), change, when.asked.at);
+        let local_change = LocalChange::begin(&mut cache, &state.changes, when)?;
+        let (op, result) = apply(local_change)?;
+
+        // If this process dies with the operation unsent, these records let its successor report the loss.
+        let ledger = &self.meta_cache.ledger;
+        let risk_record = ledger.keep(Record::AtRisk(op.objects(), Risks::FSYNC | Risks::SYNC));
+        let author_record = ledger.keep_author(op.inode, Revocations::program());
+        let is_due_sooner = state.changes.changed_by(Revocations::program(), op, when.asked.at);
         let count = state.changes.count();
-        state.records.push_back((count, [slot, author]));
-        drop((state, cache));
+        state.records.push_back((count, [risk_record, author_record]));
+        drop(state);
+        drop(cache);
+
         self.throttle.prepay_request();
-        if is_sooner {
+        if is_due_sooner {
             self.due.notify_all();
         }
         Some(result)

@@ -61,13 +61,13 @@ impl Queues {
     }
 
     /// Adds threads to the pools that stalled files have occupied. To be called about once a second.
-    pub(crate) fn relieve(&self, has_stalls: bool) {
+    pub(crate) fn add_spare_threads(&self, has_stalls: bool) {
         let pools =
             [&self.flushers.workers, &self.cleaners, &self.dirty_files.savers, &self.reservations.workers];
         for pool in pools {
-            pool.relieve(has_stalls);
+            pool.add_spare_threads(has_stalls);
         }
-        self.write_recalls.relieve(has_stalls);
-        self.write_back.relieve(has_stalls);
+        self.write_recalls.add_spare_threads(has_stalls);
+        self.write_back.add_spare_threads(has_stalls);
     }
 }

@@ -81,13 +81,19 @@ impl RecallHandler {
     pub(crate) fn handle(&self, body: Bytes) {
         let Ok(recall) = pb::Forget::decode(body) else { return };
         let inodes: Vec<InodeId> = recall.inodes.iter().copied().map(InodeId::from_raw).collect();
+
+        // The cache goes first. Otherwise the kernel could fetch the old state from it again, and programs could buffer
+        // further changes after the flush.
         self.invalidate_client(&recall);
         let Some(files) = self.files.upgrade() else { return };
-        let (reply, open) = invalidate_files(&*files, &recall, &inodes);
-        let Some(ack) = self.acknowledgement(reply) else { return };
-        let flush_and_ack = self.after_flush(&recall, inodes.clone(), ack);
-        let commit_and_ack = self.after_commits(inodes.clone(), flush_and_ack);
-        self.invalidate_kernel(inodes, open, commit_and_ack);
+        let (reply, open_files) = invalidate_files(&*files, &recall, &inodes);
+
+        // The remaining steps may wait, so each takes its successor as a callback. They are built from the last one.
+        // The acknowledgement lets the other client's request proceed, which must find everything flushed.
+        let Some(acknowledge) = self.acknowledgement(reply) else { return };
+        let flush_and_acknowledge = self.after_flush(&recall, inodes.clone(), acknowledge);
+        let commit_and_continue = self.after_commits(inodes.clone(), flush_and_acknowledge);
+        self.invalidate_kernel(inodes, open_files, commit_and_continue);
     }
 
     /// Returns a function that starts the deferred commits of these inodes and then runs `next`.
@@ -101,6 +107,7 @@ impl RecallHandler {
         })
     }
 
+    /// Invalidates the metadata cache, which ends this client's rights to the recalled inodes.
     fn invalidate_client(&self, recall: &pb::Forget) {
         let mut cache = self.meta_cache.enter();
         let now = self.meta_cache.stamp();
@@ -123,10 +130,14 @@ impl RecallHandler {
     fn after_flush(&self, recall: &pb::Forget, inodes: Vec<InodeId>, ack: Ack) -> Ack {
         let dirty_files = Arc::clone(&self.dirty_files);
         let op_queue = Arc::clone(&self.op_queue);
-        let id = (recall.read_epoch, recall.number);
+        let recall_id = (recall.read_epoch, recall.number);
         Box::new(move || {
+            // The acknowledgement waits first for the files' data, and then for the delegated operations.
             let queue = Arc::clone(&op_queue);
-            dirty_files.queue_ack(id, inodes.iter().copied(), Box::new(move || queue.queue_ack(ack)));
+            let after_data = Box::new(move || queue.queue_ack(ack));
+            dirty_files.queue_ack(recall_id, inodes.iter().copied(), after_data);
+            // Another client waits, so contents in the queue no longer wait for a larger batch.
+
             op_queue.expedite(|inode| inodes.contains(&inode));
         })
     }
@@ -137,9 +148,10 @@ impl RecallHandler {
         let dirty_files = Arc::downgrade(&self.dirty_files);
         let op_queue = Arc::downgrade(&self.op_queue);
         Some(Box::new(move || {
-            let queues = dirty_files.upgrade().zip(op_queue.upgrade());
-            let still_delegated =
-                queues.map(|(files, ops)| still_delegated(&files, &ops)).unwrap_or_default();
+            let still_delegated = match (dirty_files.upgrade(), op_queue.upgrade()) {
+                (Some(files), Some(ops)) => still_delegated(&files, &ops),
+                _ => Vec::new(),
+            };
             send(&pb::AcknowledgeForgetRequest { still_delegated, ..reply });
         }))
     }
@@ -154,19 +166,25 @@ fn invalidate_files(
 ) -> (pb::AcknowledgeForgetRequest, Vec<InodeId>) {
     let mut opens = files.opens();
     let mut reply = acknowledge_recall(recall, &mut opens);
+
+    // If the recall names the written ranges, the kernel keeps the file's other pages.
     let mut watched = BTreeSet::new();
     for commit in &recall.commits {
         let ranges = commit.written.iter().map(|range| range.start..range.end).collect();
         let inode = InodeId::from_raw(commit.inode);
-        match files.follow(inode, commit.content_version, ranges) {
-            true => watched.insert(inode),
-            false => watched.remove(&inode),
-        };
+        if files.follow(inode, commit.content_version, ranges) {
+            watched.insert(inode);
+        } else {
+            watched.remove(&inode);
+        }
     }
+
+    // Without this, a program that has the file open would go on reading old pages. The next open checks a closed file.
     let open: Vec<InodeId> = inodes.iter().copied().filter(|inode| opens.is_open(*inode)).collect();
     for inode in open.iter().filter(|inode| !watched.contains(inode)) {
         files.drop_pages(*inode);
     }
+
     for inode in &watched {
         opens.watch(*inode);
     }

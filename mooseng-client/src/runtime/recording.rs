@@ -79,7 +79,7 @@ pub(crate) struct Trace {
 }
 
 /// A call that is recorded when it ends.
-pub(crate) struct Begun {
+pub(crate) struct RunningCall {
     trace: Arc<Trace>,
     call: TracedCall,
     at: Duration,
@@ -97,7 +97,7 @@ impl Trace {
         (thread, user): (u32, Option<u32>),
         inode: InodeId,
         arguments: &[&[u8]],
-    ) -> Option<Box<Begun>> {
+    ) -> Option<Box<RunningCall>> {
         if !self.is_on.load(Ordering::Relaxed) {
             return None;
         }
@@ -123,7 +123,7 @@ impl Trace {
             length,
             ..Default::default()
         };
-        Some(Box::new(Begun { trace: Arc::clone(self), call, at: self.clock.monotonic() }))
+        Some(Box::new(RunningCall { trace: Arc::clone(self), call, at: self.clock.monotonic() }))
     }
 
     /// Returns a page of the recording, which begins now if there is none.
@@ -146,7 +146,7 @@ impl Trace {
     }
 }
 
-impl Begun {
+impl RunningCall {
     /// Records the call, with its error number or 0.
     pub(crate) fn end(self, errno: i32) {
         let Self { trace, call, at } = self;

@@ -78,7 +78,7 @@ impl Revocations {
     /// Records the leader's reply to a request that opened or renewed the session and was sent at `sent`.
     pub(crate) fn confirmed(&self, sent: Duration, timeout: Duration, is_supported: bool, is_revoked: bool) {
         if is_revoked {
-            self.heard();
+            self.note_revocation();
         }
         self.is_supported.fetch_or(is_supported, Ordering::AcqRel);
         // The margin is for clocks that run at different rates.
@@ -97,7 +97,7 @@ impl Revocations {
     }
 
     /// Records that locks were revoked, or have ended with the session. Changes wait until that is handled.
-    pub(crate) fn heard(&self) {
+    pub(crate) fn note_revocation(&self) {
         let mut state = self.state.lock();
         if state.is_served && self.is_supported() {
             state.heard += 1;

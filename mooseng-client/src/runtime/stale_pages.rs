@@ -18,7 +18,7 @@ pub(crate) type Written = Vec<Range<u64>>;
 
 /// A drop that must not overtake a reply.
 #[derive(Debug, Clone, Copy)]
-struct Later {
+struct DelayedDrop {
     at: Instant,
     /// The first byte to drop.
     from: u64,
@@ -29,7 +29,7 @@ struct State {
     /// `None` stands for all pages.
     files: BTreeMap<InodeId, Option<Written>>,
     /// The files that join them at these times, or once they are awaited.
-    later: BTreeMap<InodeId, Later>,
+    later: BTreeMap<InodeId, DelayedDrop>,
     /// The file whose cache is being dropped.
     in_progress: Option<InodeId>,
     /// Whether a consumer with a cache is registered.
@@ -87,7 +87,8 @@ impl StalePages {
     pub(crate) fn note_end_later(&self, inode: InodeId, from: u64) {
         let mut state = self.state.lock();
         if state.listening {
-            let later = state.later.entry(inode).or_insert(Later { at: Instant::now() + APPLY_TIME, from });
+            let later =
+                state.later.entry(inode).or_insert(DelayedDrop { at: Instant::now() + APPLY_TIME, from });
             later.from = later.from.min(from);
             self.changed.notify_all();
         }

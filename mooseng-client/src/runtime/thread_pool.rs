@@ -142,7 +142,7 @@ impl<Q: JobQueue> ThreadPool<Q> {
     }
 
     /// Allows [spare threads](limit) if they are needed, and retries a failed start. To be called about once a second.
-    pub(crate) fn relieve(&self, has_stalls: bool) {
+    pub(crate) fn add_spare_threads(&self, has_stalls: bool) {
         let mut queue = self.queue();
         let busy = queue.state.threads - queue.state.idle.len() - queue.state.woken;
         queue.state.limit.review(busy, has_stalls);
@@ -399,7 +399,7 @@ mod tests {
         add(&pool, 12);
         for threads in [4, 8] {
             settle(&pool, threads, 0);
-            pool.relieve(true);
+            pool.add_spare_threads(true);
         }
         barrier.wait();
         settle(&pool, 0, 0);

@@ -53,7 +53,7 @@ impl Payer {
 
 /// What a call does after it has waited for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum AfterWait {
     Wait,
     /// Something else depends on the call. It goes on, and its cost becomes a debt.
     Overtake,
@@ -175,7 +175,7 @@ impl Throttle {
         &self,
         resource: Resource,
         cost: u64,
-        mut patience: impl FnMut() -> Result<Patience>,
+        mut patience: impl FnMut() -> Result<AfterWait>,
     ) -> Result<()> {
         // A call's requests are charged when they are sent. It is taken to need one.
         let size = if resource == Resource::Requests { 1 } else { cost };
@@ -202,7 +202,7 @@ impl Throttle {
         id: LaneId,
         waiter: &Arc<Condvar>,
         size: u64,
-        patience: &mut impl FnMut() -> Result<Patience>,
+        patience: &mut impl FnMut() -> Result<AfterWait>,
     ) -> Result<()> {
         // The first check comes at once. An invalidation follows a reader through its file, and would wait anew for each
         // of its reads.
@@ -232,7 +232,7 @@ impl Throttle {
                 continue;
             }
             next_poll = now + POLL_INTERVAL;
-            if MutexGuard::unlocked(lanes, &mut *patience)? == Patience::Overtake {
+            if MutexGuard::unlocked(lanes, &mut *patience)? == AfterWait::Overtake {
                 return Ok(());
             }
         }

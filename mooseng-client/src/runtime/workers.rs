@@ -79,9 +79,9 @@ impl Workers {
         self.pool.resize(size);
     }
 
-    /// See [`ThreadPool::relieve`].
-    pub(crate) fn relieve(&self, has_stalls: bool) {
-        self.pool.relieve(has_stalls);
+    /// See [`ThreadPool::add_spare_threads`].
+    pub(crate) fn add_spare_threads(&self, has_stalls: bool) {
+        self.pool.add_spare_threads(has_stalls);
     }
 
     /// Whether a job waits for a thread.

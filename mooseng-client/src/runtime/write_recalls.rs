@@ -67,9 +67,9 @@ impl WriteRecallPool {
         self.0.keep_one()
     }
 
-    /// See [`ThreadPool::relieve`].
-    pub(crate) fn relieve(&self, has_stalls: bool) {
-        self.0.relieve(has_stalls);
+    /// See [`ThreadPool::add_spare_threads`].
+    pub(crate) fn add_spare_threads(&self, has_stalls: bool) {
+        self.0.add_spare_threads(has_stalls);
     }
 
     /// Returns a handler for the recalls of one master, which it acknowledges on `channel`.

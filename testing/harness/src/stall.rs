@@ -69,7 +69,7 @@ mod tests {
             (Timeout::Request, "master/attempts.rs"),
             (Timeout::Request, "chunkserver.rs"),
             (Timeout::Request, "chunkserver/read.rs"),
-            (Timeout::Invalidation, "kernel_leases.rs"),
+            (Timeout::Invalidation, "meta_cache/kernel_leases.rs"),
         ] {
             assert!(fs::read_to_string(runtime.join(file)).unwrap().contains(timeout.message()), "{file}");
         }

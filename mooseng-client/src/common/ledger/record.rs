@@ -28,7 +28,7 @@ pub(crate) enum Record {
     },
     /// A program holds this lock.
     Lock(InodeId, Lock),
-    Owner(InodeId, LockOwner, Program, Standing),
+    Owner(InodeId, LockOwner, Program, OwnerStatus),
     /// The records of the file's locks are being replaced.
     Torn(InodeId),
     LockUse(LockUse),
@@ -70,7 +70,7 @@ pub(crate) struct LockUse {
 
 /// What is known of a lock owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum OwnerStatus {
     Holding = 0,
     /// The masters may have more locks than it holds.
     Unsettled = 1,
@@ -206,7 +206,12 @@ impl Record {
             }
             7 => {
                 let program = Program { process: c.try_into().ok(), uid: d.try_into().ok() };
-                let all = [Standing::Holding, Standing::Unsettled, Standing::Fenced, Standing::Forfeited];
+                let all = [
+                    OwnerStatus::Holding,
+                    OwnerStatus::Unsettled,
+                    OwnerStatus::Fenced,
+                    OwnerStatus::Forfeited,
+                ];
                 Self::Owner(inode, owner, program, all.into_iter().find(|variant| *variant as u64 == e)?)
             }
             8 => Self::Torn(inode),

@@ -39,7 +39,7 @@ fn records_keep_their_encoding() {
         (Record::AtRisk([inode; 4], Risks::DIRTY | Risks::SYNC), [4, 70, 70, 70, 70, 17, 0, 0]),
         (Record::Locked { inode, is_local: false, generation: Some(3) }, [5, 70, 0, 1, 3, 0, 0, 0]),
         (Record::Lock(inode, lock), [6, 70, 11, 1, 2, 3, 1, 4]),
-        (Record::Owner(inode, owner, program, Standing::Fenced), [7, 70, 11, 1, 5, u64::MAX, 2, 0]),
+        (Record::Owner(inode, owner, program, OwnerStatus::Fenced), [7, 70, 11, 1, 5, u64::MAX, 2, 0]),
         (Record::Torn(inode), [8, 70, 0, 0, 0, 0, 0, 0]),
         (Record::LockUse(used), [9, 70, 11, 1, 2, 6, 3, 4]),
         (Record::Renewed(inode, 2), [10, 70, 2, 0, 0, 0, 0, 0]),

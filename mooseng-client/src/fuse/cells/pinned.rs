@@ -18,7 +18,7 @@ use crate::fuse::convert::{file_attr, generation, unlabelled};
 use crate::fuse::serving::calls::{Call, Request};
 use crate::fuse::serving::reply::Reply;
 use crate::fuse::{FuseFs, Router};
-use crate::library::posix::Asked;
+use crate::library::posix::LeaderOutcome;
 use crate::pure::cell_map::{CellMap, PinnedDirectory};
 
 /// How long the kernel caches an answer from the map.
@@ -75,12 +75,14 @@ impl Router {
 
     /// Runs `ask` for as long as the cell may have a leader. Returns whether the request is finished.
     fn ask_leader<R: Reply>(&self, cell: CellId, call: &Call<'_, R>, ask: impl Fn()) -> bool {
-        let attempt = || self.namespace.open_aside(cell).map_or_else(|error| call.fail(error), |()| ask());
+        let attempt = || {
+            self.namespace.await_open_in_background(cell).map_or_else(|error| call.fail(error), |()| ask())
+        };
         let asked = self.outage.ask_leader(&self.namespace, cell, || call.attempt(attempt));
-        if asked == Asked::Failed {
+        if asked == LeaderOutcome::Failed {
             ask();
         }
-        asked != Asked::Lost
+        asked != LeaderOutcome::Lost
     }
 
     /// Looks up a name in a pinned directory. The map does not know which other names exist.

@@ -13,7 +13,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use fuser::{
     AccessFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, INodeNo, IoctlFlags, KernelConfig,
@@ -26,11 +25,10 @@ use mooseng_types::{CellId, FileKind, NAME_MAX, SetAttr};
 
 use self::read::Read;
 use super::copy::CopyRange;
-use super::files::Write;
+use super::files::{Create, Write};
 use super::flags::Ioctl;
 use super::locks::{self, LockRequest};
 use super::space::Space;
-use super::timeouts::Timeouts;
 use crate::Result;
 use crate::common::types::{Caller, NewNode, RenameMode};
 use crate::fuse::cells::pinned;
@@ -388,26 +386,7 @@ impl Filesystem for Adapter {
             [name.as_bytes()],
             move |fs, call, [name]| {
                 let node = node(owner, FileKind::File, mode);
-                let created = file_name(name).and_then(|name| {
-                    fs.create_file(ids, (fs.id(parent), &name), node, umask.bits(), flags, call.id)
-                });
-                fs.names_changed(parent);
-                let late = call.deliver(created, |reply, (attr, handle, how)| {
-                    // The kernel takes one timeout for both.
-                    let Timeouts { attributes: of_attributes, name: of_name } =
-                        fs.cache_policy().timeouts(&attr, Some((fs.id(parent), name)), Duration::MAX);
-                    let generation = fs.generation(&attr);
-                    reply.created(
-                        &of_attributes.min(of_name),
-                        &fs.record_attr(&attr),
-                        generation,
-                        handle,
-                        how,
-                    );
-                });
-                if let Some(Ok((attr, handle, _))) = late {
-                    fs.undo_open(attr.inode, handle, flags);
-                }
+                fs.create(call, Create { parent, name, node, umask: umask.bits(), flags, ids });
             },
         );
     }

@@ -5,6 +5,7 @@ use mooseng_types::FsError;
 
 use crate::Result;
 use crate::fuse::FuseFs;
+use crate::fuse::features::Features;
 use crate::fuse::serving::caller::Ids;
 use crate::fuse::serving::calls::Call;
 use crate::library::operations::inode::OpenFile;
@@ -35,7 +36,7 @@ impl FuseFs {
         let source = self.files.get(from.0)?;
         let target = self.files.get(to.0)?;
         let length = length.min(LENGTH_MAX);
-        if !source.is_in_snapshot() && self.suits_kernel(&source, from.1, length) {
+        if !source.is_in_snapshot() && suits_kernel(self.features, &source, from.1, length) {
             return Err(FsError::NotSupported.into());
         }
         // As for `fallocate`, the kernel does not say whether the caller may keep the bits.
@@ -59,18 +60,17 @@ impl FuseFs {
         }
         copied
     }
+}
 
-    /// Whether the kernel knows the source better than the client does.
-    fn suits_kernel(&self, source: &OpenFile, offset: u64, length: u64) -> bool {
-        let core = source.inode.lock();
-        // A kernel that caches writes has sent only this range, and may know of data after it.
-        if self.features.writes_back && offset.saturating_add(length) > core.file.size() {
-            return true;
-        }
-        // A small file in the page cache is copied without a read from a chunkserver, but would lose its holes.
-        let may_be_cached = source.at_open().is_none_or(|(_, pages)| pages == Pages::Right);
-        let is_dense =
-            core.visible().is_some_and(|attr| attr.allocated().is_none_or(|bytes| bytes >= attr.size));
-        length < PIECE_SIZE && may_be_cached && is_dense && !copy::is_in_memory(&core.file, offset, length)
+/// Whether the kernel knows the source better than the client does.
+fn suits_kernel(features: Features, source: &OpenFile, offset: u64, length: u64) -> bool {
+    let core = source.inode.lock();
+    // A kernel that caches writes has sent only this range, and may know of data after it.
+    if features.writes_back && offset.saturating_add(length) > core.file.size() {
+        return true;
     }
+    // A small file in the page cache is copied without a read from a chunkserver, but would lose its holes.
+    let may_be_cached = source.at_open().is_none_or(|(_, pages)| pages == Pages::Right);
+    let is_dense = core.visible().is_some_and(|attr| attr.allocated().is_none_or(|bytes| bytes >= attr.size));
+    length < PIECE_SIZE && may_be_cached && is_dense && !copy::is_in_memory(&core.file, offset, length)
 }

@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use super::offsets::{self, DOT, DOT_DOT};
 use super::timeouts::KERNEL_LEASE_TTL;
 use super::timeouts::SHORT_TTL;
-use crate::Result;
 use crate::common::types::DirPage;
 use crate::fuse::FuseFs;
 use crate::fuse::convert::is_cell_root;
@@ -24,6 +23,7 @@ use crate::fuse::serving::caller::Ids;
 use crate::library::operations::{Client, FetchedPage};
 use crate::library::posix::blank_directory;
 use crate::pure::cache::{KernelLease, RequestStamp};
+use crate::{DirEntry, Result};
 
 /// Entries per page.
 const PAGE: u32 = 1024;
@@ -235,21 +235,11 @@ impl FuseFs {
                 Some(_) => self.client.attrs.newest(attr),
                 None => self.client.inodes.still_visible(attr),
             });
-            let ttl = attr.map_or(ttl, |attr| {
-                if !may_cache {
-                    return Duration::ZERO;
-                }
-                // Entries changed locally since the page was fetched must not be cached, so the kernel asks again.
-                let changed = [directory, entry.inode];
-                let is_old = || self.client.meta_cache.is_any_changed_since(&changed, page.requested_at);
-                match self.cache_policy().kernel_lease(&attr, Some((directory, &entry.name))) {
-                    KernelLease { attributes: true, name: true, .. } => KERNEL_LEASE_TTL,
-                    _ if is_old() => Duration::ZERO,
-                    _ if page.follower_until.is_some() => self.unless_open(&attr, ttl),
-                    KernelLease { attributes_briefly: true, name: true, .. } => SHORT_TTL,
-                    _ => ttl,
-                }
-            });
+            let ttl = match &attr {
+                Some(attr) if may_cache => self.listed_timeout(page, (directory, entry), attr, ttl),
+                Some(_) => Duration::ZERO,
+                None => ttl,
+            };
             // Until the map has a junction, the directory under it is listed, and a lookup finds the cell.
             let is_junction = attr.map(|attr| attr.flags().has(InodeFlags::JUNCTION));
             let may_cross = is_junction.unwrap_or(entry.kind == FileKind::Directory);
@@ -272,6 +262,26 @@ impl FuseFs {
             page.place = (listed.offset, position + 1);
         }
         Ok(())
+    }
+
+    /// Returns how long the kernel may cache a listed entry. `ttl` is the remaining validity of its page.
+    fn listed_timeout(
+        &self,
+        page: &Page,
+        (directory, entry): (InodeId, &DirEntry<Attributes>),
+        attr: &Attributes,
+        ttl: Duration,
+    ) -> Duration {
+        // Entries changed locally since the page was fetched must not be cached, so the kernel asks again.
+        let changed = [directory, entry.inode];
+        let is_old = || self.client.meta_cache.is_any_changed_since(&changed, page.requested_at);
+        match self.cache_policy().kernel_lease(attr, Some((directory, &entry.name))) {
+            KernelLease { attributes: true, name: true, .. } => KERNEL_LEASE_TTL,
+            _ if is_old() => Duration::ZERO,
+            _ if page.follower_until.is_some() => self.unless_open(attr, ttl),
+            KernelLease { attributes_briefly: true, name: true, .. } => SHORT_TTL,
+            _ => ttl,
+        }
     }
 
     /// Returns the timeout for an entry from a follower. The attributes of an open file are this client's own, and their

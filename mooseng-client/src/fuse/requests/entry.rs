@@ -13,6 +13,7 @@ use super::timeouts::{KERNEL_LEASE_TTL, Timeouts};
 use crate::Result;
 use crate::common::interrupt;
 use crate::fuse::FuseFs;
+use crate::fuse::caches::Kernel;
 use crate::fuse::caches::state::{ObjectState, Reception};
 use crate::fuse::cells::pinned::reply_cell_root;
 use crate::fuse::convert::{file_attr, file_name, statx_attr};
@@ -148,21 +149,13 @@ impl FuseFs {
     ) {
         call.finish(self.stat_with_original(inode, ids.thread), |reply, (attr, ttl, original)| {
             // A permission check sends the same request as `stat`, without a handle.
-            let reception = if handle.is_some() || self.keeps_rights(&attr, ids.uid) {
+            let reception = if handle.is_some() || keeps_rights(&self.kernel, &attr, ids.uid) {
                 Reception::NeedsLength
             } else {
                 Reception::MayDiscard
             };
             reply.attr(&ttl, &Original::apply(original, self.record_reply(&attr, reception, ids.thread)));
         });
-    }
-
-    /// Whether a user owns a file whose length must be raised, and has the same rights under the kernel's former mode.
-    fn keeps_rights(&self, attr: &Attributes, uid: Option<u32>) -> bool {
-        let state = self.kernel.state(attr.inode);
-        let Some(former) = state.sent.former_access(attr) else { return false };
-        let is_owner = uid == Some(former.uid) && uid == Some(attr.uid);
-        is_owner && (former.mode ^ attr.mode) & 0o7700 == 0 && state.length.old_end(attr.size).is_some()
     }
 
     /// Like `getattr`, with the birth time, which the kernel then keeps for as long as it knows the object.
@@ -333,4 +326,12 @@ impl FuseFs {
             reply.entry_with_ttls(&of_attributes, &of_name, &file_attr, generation);
         });
     }
+}
+
+/// Whether a user owns a file whose length must be raised, and has the same rights under the kernel's former mode.
+fn keeps_rights(kernel: &Kernel, attr: &Attributes, uid: Option<u32>) -> bool {
+    let state = kernel.state(attr.inode);
+    let Some(former) = state.sent.former_access(attr) else { return false };
+    let is_owner = uid == Some(former.uid) && uid == Some(attr.uid);
+    is_owner && (former.mode ^ attr.mode) & 0o7700 == 0 && state.length.old_end(attr.size).is_some()
 }

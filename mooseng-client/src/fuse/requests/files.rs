@@ -1,5 +1,6 @@
 //! Requests on open files: open, create, write, sync, release.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,15 +16,27 @@ use crate::common::interrupt;
 use crate::common::ledger::Handle;
 use crate::common::types::NewNode;
 use crate::fuse::FuseFs;
+use crate::fuse::convert::file_name;
 use crate::fuse::serving::caller::Ids;
 use crate::fuse::serving::calls::Call;
 use crate::fuse::serving::failed_writes::WatchedReply;
 use crate::library::operations::inode::OpenFile;
 use crate::library::posix::Scope;
-use crate::library::posix::{Cause, Name, OpenMode};
+use crate::library::posix::{Cause, OpenMode};
 use crate::pure::file::{Pages, Syscall};
 use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
-use crate::{Loss, Result};
+use crate::{Client, ClientError, Loss, Result};
+
+/// A request to create and open a file.
+#[derive(Debug)]
+pub(crate) struct Create<'a> {
+    pub(crate) parent: INodeNo,
+    pub(crate) name: &'a [u8],
+    pub(crate) node: NewNode,
+    pub(crate) umask: u16,
+    pub(crate) flags: OpenFlags,
+    pub(crate) ids: Ids,
+}
 
 /// A write request without its data.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +46,33 @@ pub(crate) struct Write {
     pub(crate) write_flags: WriteFlags,
     pub(crate) flags: OpenFlags,
     pub(crate) ids: Ids,
+}
+
+/// Where the data of a write request comes from, and where it goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WriteKind {
+    /// The kernel writes dirty pages back. No program waits for the result.
+    WriteBack,
+    /// A program writes at the end of the file, which only the cluster knows.
+    Append,
+    /// A program writes at the request's offset.
+    AtOffset,
+}
+
+impl Write {
+    fn kind(&self, kernel_caches_writes: bool) -> WriteKind {
+        if self.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            WriteKind::WriteBack
+        } else if self.flags.0 & libc::O_APPEND != 0 && !kernel_caches_writes {
+            WriteKind::Append
+        } else {
+            WriteKind::AtOffset
+        }
+    }
+
+    fn range(&self, data: &[u8]) -> Range<u64> {
+        self.offset..self.offset.saturating_add(data.len() as u64)
+    }
 }
 
 impl FuseFs {
@@ -126,18 +166,29 @@ impl FuseFs {
         }
     }
 
-    pub(crate) fn create_file(
-        &self,
-        ids: Ids,
-        name: Name<'_>,
-        node: NewNode,
-        umask: u16,
-        flags: OpenFlags,
-        request: u64,
-    ) -> Result<(Attributes, FileHandle, FopenFlags)> {
-        let (attr, file) = self.posix.create(ids, name, node, umask, OpenMode(flags.0))?;
-        let (handle, how) = self.add_handle(file, flags, self.cache_flags(attr.inode, None, flags), request);
-        Ok((attr, handle, how))
+    /// Creates and opens a file, and replies.
+    pub(crate) fn create(&self, call: &Call<'_, ReplyCreate>, request: Create<'_>) {
+        let Create { parent, name, node, umask, flags, ids } = request;
+        let directory = self.id(parent);
+        let created = file_name(name).and_then(|name| {
+            let (attr, file) = self.posix.create(ids, (directory, &name), node, umask, OpenMode(flags.0))?;
+            let cache_flags = self.cache_flags(attr.inode, None, flags);
+            let (handle, open_flags) = self.add_handle(file, flags, cache_flags, call.id);
+            Ok((attr, handle, open_flags))
+        });
+        self.names_changed(parent);
+
+        let undelivered = call.deliver(created, |reply, (attr, handle, open_flags)| {
+            // The kernel takes one timeout for both.
+            let timeouts = self.cache_policy().timeouts(&attr, Some((directory, name)), Duration::MAX);
+            let timeout = timeouts.attributes.min(timeouts.name);
+            let generation = self.generation(&attr);
+            reply.created(&timeout, &self.record_attr(&attr), generation, handle, open_flags);
+        });
+        // The request was cancelled, so the kernel never learns of the handle and would never release it.
+        if let Some(Ok((attr, handle, _))) = undelivered {
+            self.undo_open(attr.inode, handle, flags);
+        }
     }
 
     fn add_handle(
@@ -156,18 +207,15 @@ impl FuseFs {
         self.kernel.state(inode).add_handle();
         self.files.insert(handle, file);
         self.followers.open(handle, flags, how);
-        let number = handle.0;
-        let flags = flags.0;
-        let is_fenced = false;
-        let has_error = false;
+
         self.succession.record_handle(Handle {
             inode,
-            number,
+            number: handle.0,
             request,
-            flags,
+            flags: flags.0,
             how: how.bits(),
-            is_fenced,
-            has_error,
+            is_fenced: false,
+            has_error: false,
             // This record outlives a crash, after which nothing tells whether a write has failed.
             expects_rollback: true,
         });
@@ -215,8 +263,9 @@ impl FuseFs {
         if flags.0 & libc::O_DSYNC == 0 || !file.bypasses_pages.load(Ordering::Relaxed) {
             return Ok(());
         }
+        let only_data = flags.0 & libc::O_SYNC != libc::O_SYNC;
         // The write has taken effect, so it must not fail as interrupted.
-        interrupt::masked(|| self.sync_file(file, flags.0 & libc::O_SYNC != libc::O_SYNC))
+        interrupt::masked(|| self.sync_file(file, only_data))
     }
 
     /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle does, because only the masters
@@ -224,7 +273,7 @@ impl FuseFs {
     fn cache_flags(&self, inode: InodeId, existing: Option<&Attributes>, flags: OpenFlags) -> FopenFlags {
         if self.features.writes_back {
             let is_checked =
-                flags.acc_mode() != OpenAccMode::O_RDONLY && self.may_refuse_writes(inode, existing);
+                flags.acc_mode() != OpenAccMode::O_RDONLY && may_refuse_writes(&self.client, inode, existing);
             let wanted = if is_checked { Caching::Direct } else { Caching::Cached };
             // A direct read would miss another handle's dirty pages behind its range, and report the end of the file.
             return match self.sparse_files().add_page_writer(inode, flags.acc_mode(), wanted) {
@@ -248,76 +297,72 @@ impl FuseFs {
         }
     }
 
-    /// Whether the mount may have to refuse or delay a write, which a kernel that caches writes would accept at once.
-    fn may_refuse_writes(&self, inode: InodeId, existing: Option<&Attributes>) -> bool {
-        let has_rate = self.client.masters.throttle().rate(Resource::Write).is_some();
-        let are_masters_full = self.client.masters.refuses_growth.load(Ordering::Relaxed);
-        let is_inline = existing.is_some_and(|attr| attr.size < mooseng_types::INLINE_MAX);
-        let is_append_only = existing.is_some_and(|attr| attr.flags().has(InodeFlags::APPEND));
-        has_rate || is_append_only || (are_masters_full && is_inline) || self.client.quotas.may_limit(inode)
-    }
-
+    /// Buffers a write, and replies.
     pub(crate) fn write(&self, call: &Call<'_, WatchedReply>, inode: InodeId, write: Write, data: &[u8]) {
         self.writers.note_write(write.handle, write.flags);
-        let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
-        let range = write.offset..write.offset.saturating_add(data.len() as u64);
-        if is_write_back {
+        let kind = write.kind(self.features.writes_back);
+        if kind == WriteKind::WriteBack {
             self.kernel.state(inode).note_cached();
         } else if !write.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
             // Only a write that bypasses the page cache names a lock owner.
-            self.kernel.state(inode).note_cached_write(range.clone(), page_size());
+            self.kernel.state(inode).note_cached_write(write.range(data), page_size());
         }
-        let written = self.files.get(write.handle).and_then(|file| {
-            // The kernel has copied the data into its pages already, and keeps them after an error.
-            let _change = self
-                .client
-                .admission
-                .writable()
-                .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
-            if is_write_back {
-                // A kernel that writes back sets the time afterwards, which commits.
-                if !self.features.writes_back && self.client.handles.written_by_mapping(file.inode()) {
-                    self.kernel.invalidate_own_change(file.inode());
-                }
-                return self.coherence().write_back_coherently(&file, range, data);
+
+        let written = self.files.get(write.handle).and_then(|file| self.write_to(&file, &write, kind, data));
+        match &written {
+            // No program gets this error now, so the next sync must report it.
+            Err(error) if kind == WriteKind::WriteBack => {
+                self.unreported.keep(Scope::Cell(self.client.cell()), error.clone())
             }
-            let is_unprivileged =
-                write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) || write.ids.is_mapped;
-            let cause = is_unprivileged.then_some(Cause::UnprivilegedWrite);
-            self.posix
-                .admit_write(write.ids, &file, (!appends).then_some(write.offset), cause)
-                .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
-            if appends {
-                if self.unreported.take_append(write.handle.0, data) {
-                    self.kernel.invalidate_attributes(file.inode());
-                    return Ok(());
-                }
-                self.coherence().write_coherently(&file, range, || self.append(&file, &write, data))?;
-                return self.sync_written(&file, write.flags);
+            Err(_) => self.kernel.state(inode).length.doubt(),
+            Ok(()) => {}
+        }
+
+        let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
+        let undelivered = call.deliver(written, |reply, ()| reply.written(length));
+        // The program was interrupted although its append took effect. Its retry must not append the data again.
+        if matches!(undelivered, Some(Ok(()))) && kind == WriteKind::Append && self.features.intr {
+            self.unreported.keep_append(write.handle.0, data);
+        }
+    }
+
+    fn write_to(&self, file: &OpenFile, write: &Write, kind: WriteKind, data: &[u8]) -> Result<()> {
+        let inode = file.inode();
+        let range = write.range(data);
+        // The kernel has copied the data into its pages already, and keeps them after an error.
+        let drop_pages = |_: &ClientError| self.client.stale_pages.note(inode);
+        let _change = self.client.admission.writable().inspect_err(drop_pages)?;
+
+        if kind == WriteKind::WriteBack {
+            // A kernel that writes back sets the time afterwards, which commits.
+            if !self.features.writes_back && self.client.handles.written_by_mapping(inode) {
+                self.kernel.invalidate_own_change(inode);
             }
+            return self.coherence().write_back_coherently(file, range, data);
+        }
+
+        let is_unprivileged =
+            write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) || write.ids.is_mapped;
+        let cause = is_unprivileged.then_some(Cause::UnprivilegedWrite);
+        let offset = if kind == WriteKind::Append { None } else { Some(write.offset) };
+        self.posix.admit_write(write.ids, file, offset, cause).inspect_err(drop_pages)?;
+
+        if kind == WriteKind::Append {
+            // This repeats an interrupted append that has taken effect.
+            if self.unreported.take_append(write.handle.0, data) {
+                self.kernel.invalidate_attributes(inode);
+                return Ok(());
+            }
+            self.coherence().write_coherently(file, range, || self.append(file, write, data))?;
+        } else {
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
-            if !self.bypass.lock().is_bypassed(file.inode()) {
+            if !self.bypass.lock().is_bypassed(inode) {
                 self.client.attrs.revalidate(&file.inode);
             }
             interrupt::check()?;
-            self.coherence()
-                .write_coherently(&file, range, || self.client.write(&file, write.offset, data))?;
-            self.sync_written(&file, write.flags)
-        });
-        if is_write_back && let Err(error) = &written {
-            self.unreported.keep(Scope::Cell(self.client.cell()), error.clone());
+            self.coherence().write_coherently(file, range, || self.client.write(file, write.offset, data))?;
         }
-        if !is_write_back && written.is_err() {
-            self.kernel.state(inode).length.doubt();
-        }
-        let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        if let Some(Ok(())) = call.deliver(written, |reply, ()| reply.written(length))
-            && appends
-            && self.features.intr
-        {
-            self.unreported.keep_append(write.handle.0, data);
-        }
+        self.sync_written(file, write.flags)
     }
 
     /// Implements `fsync(2)`, or with `only_data` `fdatasync(2)`.
@@ -327,7 +372,11 @@ impl FuseFs {
             return file.report_error(&mut file.inode.lock(), Syscall::Sync);
         }
         file.check_fence()?;
-        if only_data { self.client.fdatasync(file) } else { self.client.fsync(file) }?;
+        if only_data {
+            self.client.fdatasync(file)?;
+        } else {
+            self.client.fsync(file)?;
+        }
         self.sparse_files().refresh_blocks(file);
         Ok(())
     }
@@ -364,4 +413,13 @@ impl FuseFs {
 fn set_bypass(file: &OpenFile, bypasses: bool, flags: OpenFlags) {
     file.bypasses_pages.store(bypasses, Ordering::Relaxed);
     file.lacks_cache.store(bypasses && flags.0 & libc::O_DIRECT == 0, Ordering::Relaxed);
+}
+
+/// Whether the mount may have to refuse or delay a write, which a kernel that caches writes would accept at once.
+fn may_refuse_writes(client: &Client, inode: InodeId, existing: Option<&Attributes>) -> bool {
+    let has_rate = client.masters.throttle().rate(Resource::Write).is_some();
+    let are_masters_full = client.masters.refuses_growth.load(Ordering::Relaxed);
+    let is_inline = existing.is_some_and(|attr| attr.size < mooseng_types::INLINE_MAX);
+    let is_append_only = existing.is_some_and(|attr| attr.flags().has(InodeFlags::APPEND));
+    has_rate || is_append_only || (are_masters_full && is_inline) || client.quotas.may_limit(inode)
 }

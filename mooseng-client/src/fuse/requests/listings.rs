@@ -7,7 +7,7 @@ use mooseng_types::InodeId;
 use parking_lot::Mutex;
 
 use super::dir::OpenDir;
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 
 /// Maximum number of tracked listings. An evicted one is refetched from where it stopped.
 const LISTINGS_MAX: usize = 64;
@@ -22,8 +22,8 @@ impl Listings {
     pub(crate) fn get(&self, thread: u32, directory: InodeId) -> Arc<Mutex<OpenDir>> {
         let mut listings = self.0.lock();
         if listings.len() >= LISTINGS_MAX && !listings.contains_key(&(thread, directory)) {
-            let mut sieve = Sieve::default();
-            listings.retain(|_, _| sieve.keeps());
+            let mut filter = EvictionFilter::default();
+            listings.retain(|_, _| filter.keeps());
         }
         Arc::clone(
             listings

@@ -32,7 +32,7 @@ use crate::fuse::serving::inspections::Inspections;
 use crate::library::operations::inode::OpenFile;
 use crate::library::operations::locks::{Done, LockService};
 use crate::pure::locks::CallKind;
-use crate::runtime::recording::{Begun, Operation};
+use crate::runtime::recording::{Operation, RunningCall};
 use crate::{ClientError, Result};
 
 /// Ids of the calls that closes make. The kernel's request ids stay below, or have the top bit when resent.
@@ -53,7 +53,7 @@ pub(crate) struct LockRequest {
 
 /// A handle through which an owner has asked for a lock.
 #[derive(Debug)]
-struct Use {
+struct LockHandle {
     owner: LockOwner,
     handle: FileHandle,
     /// The descriptor of the call, if the kernel does not report its close.
@@ -69,7 +69,7 @@ struct Use {
     records: Records,
 }
 
-type Files = BTreeMap<InodeId, Vec<Use>>;
+type Files = BTreeMap<InodeId, Vec<LockHandle>>;
 
 /// The release of a closing process's locks, if it had any.
 #[must_use]
@@ -224,7 +224,12 @@ impl LockUsers {
                 known.call = call;
             }
             None => {
-                let mut new = Use { descriptor, siblings, call, ..Use::new(owner, handle, closes_silently) };
+                let mut new = LockHandle {
+                    descriptor,
+                    siblings,
+                    call,
+                    ..LockHandle::new(owner, handle, closes_silently)
+                };
                 new.record(inode, &self.ledger);
                 uses.push(new);
             }
@@ -269,7 +274,7 @@ impl LockUsers {
         let has_other =
             |owner| uses.iter().any(|lock_use| lock_use.owner == owner && lock_use.handle != handle);
         // A watched descriptor is one of a process, whose locks end with any close.
-        let ends = |lock_use: &&Use| {
+        let ends = |lock_use: &&LockHandle| {
             lock_use.handle == handle && (lock_use.descriptor.is_some() || !has_other(lock_use.owner))
         };
         let owners: Vec<LockOwner> = uses.iter().filter(ends).map(|lock_use| lock_use.owner).collect();
@@ -286,7 +291,7 @@ impl LockUsers {
     }
 }
 
-fn forget(files: &mut Files, inode: InodeId, is_over: impl Fn(&Use) -> bool) {
+fn forget(files: &mut Files, inode: InodeId, is_over: impl Fn(&LockHandle) -> bool) {
     let uses = files.entry(inode).or_default();
     uses.retain(|lock_use| !is_over(lock_use));
     if uses.is_empty() {
@@ -381,7 +386,7 @@ impl FuseFs {
         }
     }
 
-    fn begin_trace(&self, request: &LockRequest, kind: CallKind) -> Option<Box<Begun>> {
+    fn begin_trace(&self, request: &LockRequest, kind: CallKind) -> Option<Box<RunningCall>> {
         let name = match kind {
             CallKind::Unlock => "unlock",
             CallKind::Test => "testlock",

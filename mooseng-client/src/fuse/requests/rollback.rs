@@ -21,21 +21,23 @@ use crate::{Client, ClientError, OpenFile, Result};
 
 /// What tells a program's truncation through a handle from a rollback.
 #[derive(Debug, Clone, Copy, Default)]
-struct Evidence {
+struct WriterHistory {
     /// Whether an open or a write has shown `O_DIRECT`.
     is_direct: bool,
     /// The count of other mounts' changes when the kernel last had the file's true length.
     foreign_changes: Option<u64>,
 }
 
-/// The evidence of each writable handle.
+/// The history of each writable handle.
 #[derive(Debug, Default)]
-pub(crate) struct Writers(Mutex<HashMap<FileHandle, Evidence>>);
+pub(crate) struct Writers(Mutex<HashMap<FileHandle, WriterHistory>>);
 
 impl Writers {
     /// Adds a handle of an earlier process, which may have left the kernel with any length.
     pub(crate) fn inherit(&self, handle: FileHandle, flags: OpenFlags) {
-        self.0.lock().insert(handle, Evidence { is_direct: is_direct(flags), ..Evidence::default() });
+        self.0
+            .lock()
+            .insert(handle, WriterHistory { is_direct: is_direct(flags), ..WriterHistory::default() });
     }
 
     /// Notes the flags of a write, which `fcntl` may have changed since the open.
@@ -49,7 +51,7 @@ impl Writers {
         self.0.lock().entry(handle).and_modify(|writer| writer.foreign_changes = Some(foreign_changes));
     }
 
-    fn evidence(&self, handle: FileHandle) -> Evidence {
+    fn history(&self, handle: FileHandle) -> WriterHistory {
         self.0.lock().get(&handle).copied().unwrap_or_default()
     }
 
@@ -126,9 +128,9 @@ impl RollbackGuard<'_> {
         let is_current = file.at_open().is_none_or(|(attr, pages)| {
             attr.size == size && (pages == Pages::Right && !is_direct(flags) || is_raised)
         });
-        let evidence =
-            Evidence { is_direct: is_direct(flags), foreign_changes: is_current.then_some(changes) };
-        self.writers.0.lock().insert(handle, evidence);
+        let history =
+            WriterHistory { is_direct: is_direct(flags), foreign_changes: is_current.then_some(changes) };
+        self.writers.0.lock().insert(handle, history);
     }
 
     /// Serves a truncation through a handle. It fails with `EINTR` if it may be a rollback that would shorten the file. The
@@ -143,7 +145,7 @@ impl RollbackGuard<'_> {
     ) -> Result<Attributes> {
         let file = self.files.get(handle)?;
         let changes = foreign_changes(&file);
-        let attr = match self.screen(handle, &file, length, ids.thread)? {
+        let attr = match self.classify(handle, &file, length, ids.thread)? {
             Truncation::Apply => apply()?,
             Truncation::OnlyExtend => match self.posix.extend(ids, &file, length, is_unprivileged)? {
                 attr if attr.size > length => return Err(self.refuse_until_raised(handle)),
@@ -154,14 +156,14 @@ impl RollbackGuard<'_> {
         Ok(attr)
     }
 
-    fn screen(&self, handle: FileHandle, file: &OpenFile, length: u64, thread: u32) -> Result<Truncation> {
+    fn classify(&self, handle: FileHandle, file: &OpenFile, length: u64, thread: u32) -> Result<Truncation> {
         let has_failed = self.failed_writes.take(handle);
         if self.features.writes_back {
             return Ok(Truncation::Apply);
         }
         match caller::is_rolling_back(thread) {
             Some(false) => Ok(Truncation::Apply),
-            None if !has_failed => self.screen_by_length(handle, file, length),
+            None if !has_failed => self.classify_by_length(handle, file, length),
             Some(true) | None => {
                 self.kernel.state(file.inode()).length.doubt();
                 Err(ClientError::Interrupted)
@@ -170,20 +172,20 @@ impl RollbackGuard<'_> {
     }
 
     /// Covers a write whose buffer has faulted, which sends no request. Its rollback names the kernel's length.
-    fn screen_by_length(&self, handle: FileHandle, file: &OpenFile, length: u64) -> Result<Truncation> {
+    fn classify_by_length(&self, handle: FileHandle, file: &OpenFile, length: u64) -> Result<Truncation> {
         let inode = file.inode();
-        let evidence = self.writers.evidence(handle);
+        let history = self.writers.history(handle);
         let kernel_lengths = self.kernel.state(inode).length.begin_truncation();
         // A kernel whose length cannot be raised would be refused forever. Programs without direct I/O expect no refusal.
         let may_be_rollback =
-            self.features.raises_length && evidence.is_direct && kernel_lengths.contains(&length);
+            self.features.raises_length && history.is_direct && kernel_lengths.contains(&length);
         if !may_be_rollback {
             return Ok(Truncation::Apply);
         }
         let attrs = &self.client.attrs;
         if attrs.past_own_change(inode, || attrs.fetch_attr(inode))?.size <= length {
             Ok(Truncation::OnlyExtend)
-        } else if evidence.foreign_changes == Some(foreign_changes(file)) {
+        } else if history.foreign_changes == Some(foreign_changes(file)) {
             Ok(Truncation::Apply)
         } else {
             Err(self.refuse_until_raised(handle))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mooseng_types::{Attributes, FileKind, InodeId};
 use parking_lot::Mutex;
 
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 
 /// Maximum number of tracked threads. An evicted one may receive `ESTALE` again.
 const THREADS_MAX: usize = 4096;
@@ -54,8 +54,8 @@ impl StaleRetries {
             threads.retain(|_, retry| now < retry.at + TRIES_FOR);
         }
         if threads.len() >= THREADS_MAX {
-            let mut sieve = Sieve::default();
-            threads.retain(|_, _| sieve.keeps());
+            let mut filter = EvictionFilter::default();
+            threads.retain(|_, _| filter.keeps());
         }
         threads.insert(
             thread,

@@ -39,7 +39,7 @@ thread_local! {
 
 /// The active and parked threads. `T` identifies a thread.
 #[derive(Debug)]
-struct Roster<T> {
+struct ThreadList<T> {
     active: usize,
     /// Incremented when the active threads are considered stuck.
     generation: u64,
@@ -53,7 +53,7 @@ struct Roster<T> {
 /// The threads of a mount.
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
-    roster: Mutex<Roster<Thread>>,
+    thread_list: Mutex<ThreadList<Thread>>,
     /// The number of requests read so far.
     begun: AtomicU64,
     queue: OnceLock<OwnedFd>,
@@ -76,7 +76,7 @@ pub(crate) struct RequestGuard<'a> {
     was_alone: bool,
 }
 
-impl<T> Roster<T> {
+impl<T> ThreadList<T> {
     fn new(active_max: usize) -> Self {
         Self { active: 0, generation: 0, active_max, queued: false, parked: Vec::new() }
     }
@@ -138,7 +138,7 @@ impl Dispatcher {
         // On a single processor no program could send a request during the poll.
         let polling = Mutex::new(if active_max > 1 { polling } else { Polling::default() });
         Arc::new(Self {
-            roster: Mutex::new(Roster::new(active_max)),
+            thread_list: Mutex::new(ThreadList::new(active_max)),
             begun: AtomicU64::new(0),
             queue: OnceLock::new(),
             polling,
@@ -159,7 +159,7 @@ impl Dispatcher {
         let begun = self.begun.fetch_add(1, Ordering::Relaxed);
         if TURN.with_borrow(Option::is_none) {
             waits::before_each(before_wait);
-            self.roster.lock().join();
+            self.thread_list.lock().join();
             self.begin_turn();
         }
         let was_alone = begun.is_multiple_of(CHECK_EVERY) && !self.check_queue();
@@ -169,7 +169,7 @@ impl Dispatcher {
     /// Wakes a helper if requests are queued, and returns whether they are.
     fn check_queue(&self) -> bool {
         let queued = self.has_queued();
-        let helper = self.roster.lock().check_queue(queued);
+        let helper = self.thread_list.lock().check_queue(queued);
         if let Some(helper) = helper {
             helper.unpark();
         }
@@ -190,17 +190,17 @@ impl Dispatcher {
     }
 
     fn begin_turn(self: &Arc<Self>) {
-        let generation = self.roster.lock().generation;
+        let generation = self.thread_list.lock().generation;
         TURN.set(Some(Turn { dispatcher: Arc::clone(self), generation }));
     }
 
     /// Called after a reply. Returns when this thread may read the next request.
     fn end_request(self: &Arc<Self>, was_alone: bool) {
         let me = std::thread::current();
-        let turn = TURN.take().filter(|turn| self.roster.lock().generation == turn.generation);
+        let turn = TURN.take().filter(|turn| self.thread_list.lock().generation == turn.generation);
         let parks = match &turn {
-            Some(_) => was_alone && self.roster.lock().park(me),
-            None => !self.roster.lock().resume(me),
+            Some(_) => was_alone && self.thread_list.lock().park(me),
+            None => !self.thread_list.lock().resume(me),
         };
         if turn.is_some() && !parks {
             TURN.set(turn);
@@ -215,7 +215,7 @@ impl Dispatcher {
 
     /// Polls briefly if this is the only reader and the next request is likely to arrive in time.
     fn poll_for_next(&self) {
-        if self.roster.lock().active > 1 {
+        if self.thread_list.lock().active > 1 {
             return;
         }
         let Some(limit) = self.polling.lock().begin() else { return };
@@ -251,16 +251,16 @@ impl Dispatcher {
 
     /// Returns how many threads have been parked longer than this one; `None` if it is not parked.
     fn place(&self, thread: ThreadId) -> Option<usize> {
-        self.roster.lock().parked.iter().position(|parked| parked.id() == thread)
+        self.thread_list.lock().parked.iter().position(|parked| parked.id() == thread)
     }
 
     /// Takes over from active threads that are blocked without having announced it.
     fn take_turn(&self, me: ThreadId) {
-        let mut roster = self.roster.lock();
-        if roster.parked.first().is_some_and(|first| first.id() == me) {
-            roster.replace();
+        let mut thread_list = self.thread_list.lock();
+        if thread_list.parked.first().is_some_and(|first| first.id() == me) {
+            thread_list.replace();
             // The next parked thread becomes the watchdog.
-            roster.parked.iter().take(1).for_each(Thread::unpark);
+            thread_list.parked.iter().take(1).for_each(Thread::unpark);
             tracing::debug!("the active threads are stuck; another thread takes over");
         }
     }
@@ -276,9 +276,9 @@ fn before_wait(source: Option<BorrowedFd<'_>>) {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut roster = self.dispatcher.roster.lock();
-        if roster.generation == self.generation {
-            roster.leave().iter().for_each(Thread::unpark);
+        let mut thread_list = self.dispatcher.thread_list.lock();
+        if thread_list.generation == self.generation {
+            thread_list.leave().iter().for_each(Thread::unpark);
         }
     }
 }
@@ -452,26 +452,26 @@ mod tests {
 
     #[test]
     fn some_thread_is_always_active() {
-        let mut roster = Roster::new(2);
+        let mut thread_list = ThreadList::new(2);
         let mut random = 1_u64;
         for _ in 0..THREADS {
-            roster.join();
+            thread_list.join();
         }
         let mut waiting = Vec::new();
         for thread in 0..100_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             match (random >> 33) % 4 {
-                0 if roster.active > 0 => {
-                    roster.leave();
+                0 if thread_list.active > 0 => {
+                    thread_list.leave();
                     waiting.push(thread);
                 }
-                1 if roster.active > 0 => drop(roster.check_queue(thread % 3 > 0)),
-                2 if roster.active > 0 && roster.park(thread) => drop(roster.leave()),
-                3 if let Some(thread) = waiting.pop() => drop(roster.resume(thread)),
+                1 if thread_list.active > 0 => drop(thread_list.check_queue(thread % 3 > 0)),
+                2 if thread_list.active > 0 && thread_list.park(thread) => drop(thread_list.leave()),
+                3 if let Some(thread) = waiting.pop() => drop(thread_list.resume(thread)),
                 _ => {}
             }
-            assert!(roster.active > 0 || roster.parked.is_empty());
-            assert_eq!(roster.active + roster.parked.len() + waiting.len(), THREADS);
+            assert!(thread_list.active > 0 || thread_list.parked.is_empty());
+            assert_eq!(thread_list.active + thread_list.parked.len() + waiting.len(), THREADS);
         }
     }
 }

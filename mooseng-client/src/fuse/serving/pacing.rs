@@ -10,7 +10,7 @@ use crate::Result;
 use crate::fuse::Router;
 use crate::pure::file::write::append;
 use crate::runtime::recording::Operation::{OnNames, Plain};
-use crate::runtime::throttle::{Patience, Throttle};
+use crate::runtime::throttle::{AfterWait, Throttle};
 
 /// The limits for which a request waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,20 +108,20 @@ impl Router {
         }
     }
 
-    fn patience<R: Reply>(&self, request: &Request, call: &Call<'_, R>) -> Result<Patience> {
+    fn patience<R: Reply>(&self, request: &Request, call: &Call<'_, R>) -> Result<AfterWait> {
         call.note_throttled();
         if self.calls.phase() != Phase::Serving || self.succession.gate.is_closed() {
-            return Ok(Patience::Overtake);
+            return Ok(AfterWait::Overtake);
         }
         if self.may_block_retry(request) {
-            return Ok(Patience::Overtake);
+            return Ok(AfterWait::Overtake);
         }
         // The kernel holds locks for the request, and another client may be waiting for those.
         if !self.kernel.pending.is_held_up_by(&request.objects) {
-            return Ok(Patience::Wait);
+            return Ok(AfterWait::Wait);
         }
         // The kernel then asks only for the page that the program needs, so that little passes the limit.
         call.refuse_read_ahead()?;
-        Ok(Patience::Overtake)
+        Ok(AfterWait::Overtake)
     }
 }

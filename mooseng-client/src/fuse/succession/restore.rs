@@ -13,7 +13,7 @@ use crate::common::interrupt;
 use crate::common::ledger::{Handle, LockUse, Record, Risks};
 use crate::fuse::caches::threads::start_locks;
 use crate::fuse::{FuseFs, Router, Scope};
-use crate::pure::locks::Fate;
+use crate::pure::locks::LockRecovery;
 use crate::runtime::parallel;
 use crate::{ClientError, Loss, Result};
 
@@ -143,14 +143,14 @@ impl Inheritance {
         let lost = BTreeSet::from_iter(records.iter().filter_map(lost_file));
         let mut fates = BTreeMap::new();
         for used in &self.lock_uses {
-            let fate = fates.entry((used.inode, used.owner)).or_insert(Fate::Kept);
+            let fate = fates.entry((used.inode, used.owner)).or_insert(LockRecovery::Kept);
             if lost.contains(&used.inode) || self.handles[&used.handle].is_fenced {
-                *fate = Fate::Lost;
+                *fate = LockRecovery::Lost;
             }
         }
         fs.client
             .locks
-            .inherit(records, |inode, owner| *fates.get(&(inode, owner)).unwrap_or(&Fate::Released));
+            .inherit(records, |inode, owner| *fates.get(&(inode, owner)).unwrap_or(&LockRecovery::Released));
         for used in &self.lock_uses {
             fs.lock_users.inherit(*used);
             if fs.client.locks.inspect(|locks| locks.has_lost(used.inode, used.owner)) {
@@ -210,7 +210,7 @@ impl Router {
         }
         self.retry(cell, || start_locks(&fs.client, &self.kernel).map_err(crate::common::error::no_thread));
         // The masters may have revoked locks while no process was listening.
-        fs.client.masters.revocations.heard();
+        fs.client.masters.revocations.note_revocation();
         fs.client.locks.tick();
         // This fails only for a cell that has just been removed.
         drop(self.cells.enter(cell, |_| fs));

@@ -14,7 +14,7 @@ use super::process::Process;
 use crate::common::config::{ClientOptions, discovery};
 use crate::common::interrupt::{self, POLL_INTERVAL};
 use crate::common::program::Program;
-use crate::library::posix::{CellFs, Cells, Duties, FrontEnd, Name, Outage, Scope, Unreported};
+use crate::library::posix::{CellFs, Cells, EnabledChecks, FrontEnd, Name, Outage, Scope, Unreported};
 use crate::runtime::throttle::Throttle;
 use crate::runtime::workers::Workers;
 use crate::{ClientError, Namespace, Result};
@@ -100,9 +100,12 @@ impl Connection {
     /// Returns an object's cell, once the object may be read.
     pub(super) fn cell(&self, object: InodeId) -> Result<Arc<CellFs>> {
         self.check_open()?;
-        let duties =
-            Duties { has_acls: self.namespace.options().acl, drops_privileges: true, kernel_checks: false };
-        let cell = self.cells.enter(object.cell(), |client| CellFs::new(client, duties, NoCaches))?;
+        let checks = EnabledChecks {
+            has_acls: self.namespace.options().acl,
+            drops_privileges: true,
+            kernel_checks: false,
+        };
+        let cell = self.cells.enter(object.cell(), |client| CellFs::new(client, checks, NoCaches))?;
         self.cells.await_mirror(&cell)?;
         self.changes.await_abandoned(|changed| changed == object)?;
         Ok(cell)
@@ -141,7 +144,8 @@ impl Connection {
     /// Returns the result of a sync that its caller has waited for. The client reports a loss only once, perhaps to a
     /// call that has timed out. Every sync therefore leaves its error in `unreported`, and only this removes it.
     pub(super) fn deliver(&self, scope: Scope, synced: Result<()>) -> io::Result<()> {
-        Ok(self.unreported.take(scope).and(synced)?)
+        self.unreported.take(scope)?;
+        Ok(synced?)
     }
 
     pub(super) fn sync(&self) -> Result<()> {
@@ -159,10 +163,13 @@ impl Connection {
     pub(super) fn close(&self) -> Result<()> {
         let close = || {
             self.begin_closing();
-            let closed = self.changes.await_abandoned(|_| true).and(self.namespace.close());
+            let awaited = self.changes.await_abandoned(|_| true);
+            let closed = self.namespace.close();
             self.stop_timers.try_send(()).ok();
             self.threads.join();
-            self.unreported.take(Scope::Mount).and(closed)
+            self.unreported.take(Scope::Mount)?;
+            awaited?;
+            closed
         };
         self.closed.get_or_init(|| interrupt::detached(close)).clone()
     }

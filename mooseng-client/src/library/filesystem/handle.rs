@@ -98,7 +98,9 @@ impl Handle {
             let flushed =
                 if self.mode.writes() { self.cell.client.flush(&self.file) } else { self.file.check_fence() };
             let unlocked = if is_last { self.await_unlocked() } else { Ok(()) };
-            self.connection.unreported.take(self.scope()).and(flushed).and(unlocked)
+            self.connection.unreported.take(self.scope())?;
+            flushed?;
+            unlocked
         })
         .inspect_err(|error| {
             if self.mode.writes() {

@@ -6,7 +6,7 @@ use mooseng_protocol::rate_limit::Resource;
 use mooseng_types::ExportId;
 
 use super::FileSystem;
-use crate::runtime::throttle::{Patience, Payer};
+use crate::runtime::throttle::{AfterWait, Payer};
 
 impl FileSystem {
     /// Returns a view whose calls also count towards the rate limit of an export.
@@ -37,6 +37,6 @@ impl FileSystem {
         Ok(self
             .connection
             .throttle()
-            .wait(resource, cost, || self.connection.check_open().map(|()| Patience::Wait))?)
+            .wait(resource, cost, || self.connection.check_open().map(|()| AfterWait::Wait))?)
     }
 }

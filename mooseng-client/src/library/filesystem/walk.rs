@@ -13,7 +13,7 @@ use mooseng_types::{Attributes, CellId, FileKind, FileName, FsError, InodeId};
 use super::FileSystem;
 use super::error::{ensure, os};
 use crate::common::interrupt;
-use crate::library::posix::{Asked, Name, Root, STICKY};
+use crate::library::posix::{LeaderOutcome, Name, Root, STICKY};
 use crate::{ClientError, Namespace, Result};
 
 /// The limits of Linux: `PATH_MAX`, and the symbolic links in one path.
@@ -294,6 +294,6 @@ impl Walk<'_> {
             matches!(answer, Ok(_) | Err(ClientError::Refused(_)))
         });
         interrupt::check()?;
-        if asked == Asked::Lost { Ok(from_map) } else { answer }
+        if asked == LeaderOutcome::Lost { Ok(from_map) } else { answer }
     }
 }

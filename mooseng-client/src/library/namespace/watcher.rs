@@ -82,7 +82,7 @@ impl Namespace {
 
     /// Waits for another thread's attempt to open a cell, which may fail. A caller that gave up its own attempt
     /// halfway could leave a session behind.
-    pub(crate) fn open_aside(self: &Arc<Self>, cell: CellId) -> Result<()> {
+    pub(crate) fn await_open_in_background(self: &Arc<Self>, cell: CellId) -> Result<()> {
         if self.open_client(cell).is_some() {
             return Ok(());
         }

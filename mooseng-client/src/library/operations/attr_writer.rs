@@ -15,7 +15,7 @@ use super::attr_reader::AttrReader;
 use super::attr_sender::AttrSender;
 use super::base::Base;
 use super::closed_files::ClosedFiles;
-use super::executor::Executor;
+use super::executor::{Durability, Executor};
 use super::inode::Inode;
 use super::inode_table::InodeTable;
 use super::quotas::Quotas;
@@ -96,7 +96,7 @@ impl AttrWriter {
         if let Some(size) = change.size {
             // The truncation would discard the buffered data that gives such a lease its commit.
             if size > 0 && seek::has_holes_under_lease(&loaded.lock().file) {
-                self.executor.flush_and_commit(&loaded, false)?;
+                self.executor.flush_and_commit(&loaded, Durability::Visible)?;
             }
             let truncate = Truncate::new(&mut loaded.lock().file, change, self.clock.monotonic());
             let truncated = self.executor.run(&loaded, truncate);
@@ -106,7 +106,7 @@ impl AttrWriter {
         }
         // The commit of an earlier write must not override a time that a program sets.
         if change.mtime.is_some() && !loaded.lock().file.is_clean() {
-            self.executor.flush_and_commit(&loaded, false)?;
+            self.executor.flush_and_commit(&loaded, Durability::Visible)?;
         }
         let (attr, requested_at) = self.attr_sender.set_attributes(inode, change)?;
         Ok(self.inodes.visible(attr, requested_at))
@@ -157,7 +157,7 @@ impl AttrWriter {
         let is_sent = core.attrs.is_sent();
         drop(core);
         if !is_sent {
-            self.executor.flush_and_commit(loaded, false)?;
+            self.executor.flush_and_commit(loaded, Durability::Visible)?;
         }
         Ok(false)
     }
@@ -213,7 +213,7 @@ impl AttrWriter {
         }
         // A deferred `chmod` must not arrive after the ACL, whose mask it would replace.
         if let Some(loaded) = self.inodes.get(inode).filter(|loaded| !loaded.lock().attrs.is_sent()) {
-            self.executor.flush_and_commit(&loaded, false)?;
+            self.executor.flush_and_commit(&loaded, Durability::Visible)?;
         }
         self.change_at_masters(inode, || {
             self.masters.namespace().set_acl(inode, kind, acl.as_ref(), clears_set_gid)
@@ -225,7 +225,7 @@ impl AttrWriter {
         let _change = self.admission.writable()?;
         if let Some(loaded) = self.inodes.get(inode) {
             loaded.lock().attrs.publish();
-            self.executor.flush_and_commit(&loaded, true)?;
+            self.executor.flush_and_commit(&loaded, Durability::Synced)?;
             self.executor.release_leases(&loaded)?;
         }
         self.change_at_masters(inode, || self.masters.namespace().set_flags(inode, flags))

@@ -9,7 +9,7 @@ use super::attr_reader::AttrReader;
 use super::attr_sender::AttrSender;
 use super::base::Base;
 use super::closed_files::ClosedFiles;
-use super::executor::{Executor, WaitLimit};
+use super::executor::{Durability, Executor, WaitLimit};
 use super::handles::Handles;
 use super::inode::Inode;
 use super::inode_table::InodeTable;
@@ -99,7 +99,7 @@ impl BackgroundWriter {
         if self.dirty_files.is_stalled(inode.id) {
             self.closed_files.retry_stalled(inode)?;
         } else if is_idle {
-            self.executor.flush_with(inode, false, WaitLimit::Slice)?;
+            self.executor.flush_with(inode, Durability::Visible, WaitLimit::Slice)?;
         }
         if is_idle {
             self.executor.release_leases_with(inode, WaitLimit::Slice)?;
@@ -121,7 +121,7 @@ impl BackgroundWriter {
             let this = Arc::clone(self);
             // If the queue is full, the next scan for idle files finds the file.
             self.cleaners.try_submit(move || {
-                if let Err(error) = this.executor.flush_with(&inode, false, WaitLimit::Slice) {
+                if let Err(error) = this.executor.flush_with(&inode, Durability::Visible, WaitLimit::Slice) {
                     tracing::debug!(inode = %inode.id, %error, "failed to commit mapped pages; write-back will retry");
                 }
             });

@@ -23,7 +23,7 @@ use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::data_sync::DataSync;
 use super::dirs::Directories;
-use super::executor::Executor;
+use super::executor::{Durability, Executor};
 use super::file_requests::FileRequests;
 use super::handles::Handles;
 use super::inode_table::InodeTable;
@@ -336,7 +336,7 @@ impl Client {
             // The leases of a client that is refused end with its session.
             let is_refused = || self.masters.credentials().lockout.is_refused();
             let release = |()| if is_refused() { Ok(()) } else { self.executor.release_leases(&inode) };
-            let written = self.executor.flush_and_commit(&inode, true).and_then(release);
+            let written = self.executor.flush_and_commit(&inode, Durability::Synced).and_then(release);
             if let Err(error) = written {
                 tracing::error!(inode = %inode.id, %error, "failed to save written data at shutdown");
                 first_error.get_or_insert(error);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mooseng_types::{FsError, InodeId};
 
 use super::base::Base;
-use super::executor::{Executor, WaitLimit};
+use super::executor::{Durability, Executor, WaitLimit};
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
 use super::small_files::SmallFiles;
@@ -88,7 +88,7 @@ impl ClosedFiles {
         let mut saved = Vec::with_capacity(files.len());
         for inode in files {
             // Flush data that is too large to store inline or was written in the meantime.
-            let flushed = self.executor.flush_with(inode, false, WaitLimit::Slice);
+            let flushed = self.executor.flush_with(inode, Durability::Visible, WaitLimit::Slice);
             if flushed.is_err() && !inode.lock().file.is_clean() {
                 self.dirty_files.shared.stall(inode.id);
                 self.write_back.retry(inode.id);
@@ -120,7 +120,8 @@ impl ClosedFiles {
     pub(super) fn retry_stalled(&self, inode: &Arc<Inode>) -> Result<()> {
         // A queued rename may be about to replace another file with it, so it is synced.
         let is_ordered = self.orders_contents();
-        self.executor.flush_with(inode, is_ordered, WaitLimit::Slice)?;
+        let durability = if is_ordered { Durability::Synced } else { Durability::Visible };
+        self.executor.flush_with(inode, durability, WaitLimit::Slice)?;
         if is_ordered {
             self.finish_content(inode.id);
         }

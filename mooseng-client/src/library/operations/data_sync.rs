@@ -7,7 +7,7 @@ use mooseng_env::Clock;
 use mooseng_types::InodeId;
 
 use super::base::Base;
-use super::executor::{Executor, WaitLimit};
+use super::executor::{Durability, Executor, WaitLimit};
 use super::inode::Inode;
 use super::inode_table::InodeTable;
 use crate::Result;
@@ -55,7 +55,7 @@ impl DataSync {
     /// Makes the written data durable and part of the file. The masters may get its timestamp later.
     pub(super) fn sync_data(self: &Arc<Self>, inode: &Arc<Inode>) -> Result<()> {
         if !self.masters.supports_packed() {
-            return self.executor.flush_and_commit(inode, true);
+            return self.executor.flush_and_commit(inode, Durability::Synced);
         }
         let (flush, wants_delegation) = {
             let mut core = inode.lock();
@@ -78,7 +78,7 @@ impl DataSync {
                 return Ok(());
             }
         }
-        self.executor.flush_and_commit(inode, true)
+        self.executor.flush_and_commit(inode, Durability::Synced)
     }
 
     /// Requests a file's delegation in the background. If that fails, `fdatasync` goes on committing.
@@ -122,7 +122,7 @@ impl DataSync {
         let is_open = self.inodes.opens().is_open(inode.id);
         // The release of a closed file's leases includes the commit.
         let sent = match is_open || !inode.lock().file.owes_only_deferred_commit() {
-            true => self.executor.flush_with(inode, false, WaitLimit::Slice),
+            true => self.executor.flush_with(inode, Durability::Visible, WaitLimit::Slice),
             false => self.executor.release_leases_with(inode, WaitLimit::Slice),
         };
         if let Err(error) = sent {

@@ -18,7 +18,7 @@ use crate::pure::cache::inline::Content;
 use crate::pure::file::write::append;
 use crate::pure::file::{
     Action, CommitJob, Event, EventTime, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob, Operation,
-    Payload, Prepare, SmallContent, Step, SyncJob,
+    Payload, Prepare, SmallContent, Step,
 };
 use crate::pure::writeback::Needs;
 use crate::runtime::chunkserver::ChunkClient;
@@ -44,6 +44,15 @@ pub(crate) enum WaitLimit {
     /// For a short time, after which a stalled operation fails and keeps its dirty data. Other files need the thread
     /// too.
     Slice,
+}
+
+/// What a flush guarantees.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Durability {
+    /// All clients see the data, as after `close`. It may not be on the chunkservers' disks yet.
+    Visible,
+    /// The data also has the guarantees of `fsync`.
+    Synced,
 }
 
 /// Whether an action may be abandoned halfway. Any other action could take effect unnoticed, and repeating it would
@@ -84,14 +93,14 @@ impl Executor {
         self.run_with(inode, operation, WaitLimit::Call)
     }
 
-    /// Runs an operation until it completes or `time_limit` runs out.
+    /// Runs an operation until it completes or `wait_limit` runs out.
     pub(crate) fn run_with<O: Operation>(
         &self,
         inode: &Inode,
         operation: O,
-        time_limit: WaitLimit,
+        wait_limit: WaitLimit,
     ) -> Result<O::Output> {
-        self.run_watched(inode, operation, time_limit, |_, _| {})
+        self.run_watched(inode, operation, wait_limit, |_, _| {})
     }
 
     /// Like `run_with`, but calls `watch` with the operation and the file before each action.
@@ -99,10 +108,10 @@ impl Executor {
         &self,
         inode: &Inode,
         operation: O,
-        time_limit: WaitLimit,
+        wait_limit: WaitLimit,
         watch: impl FnMut(&O, &InodeGuard<'_>),
     ) -> Result<O::Output> {
-        let steps = || self.run_steps(inode, operation, time_limit, watch);
+        let steps = || self.run_steps(inode, operation, wait_limit, watch);
         let run = || MasterClient::passing(Needs::File(inode.id), steps);
         self.masters.revocations.scope(Subject::Data(inode.id), run)
     }
@@ -111,59 +120,64 @@ impl Executor {
         &self,
         inode: &Inode,
         mut operation: O,
-        time_limit: WaitLimit,
+        wait_limit: WaitLimit,
         mut watch: impl FnMut(&O, &InodeGuard<'_>),
     ) -> Result<O::Output> {
         let mut core = inode.lock();
         if self.masters.supports_packed() {
             core.file.gather_writes();
         }
+
         let mut begun = None;
-        loop {
+        let result = loop {
             let now = self.clock.monotonic();
             let spent = now.saturating_sub(*begun.get_or_insert(now));
             if let Err(error) = self.masters.failure().check().and_then(|()| self.masters.revocations.check())
             {
-                operation.abandon(&mut core.file);
-                return Err(error);
+                break Err(error);
             }
+
             match operation.next(&mut core.file, now) {
-                Step::Done(result) => {
-                    operation.abandon(&mut core.file);
-                    return result;
-                }
+                Step::Done(result) => break result,
                 Step::Wait(until) => {
-                    let is_over = time_limit == WaitLimit::Slice && spent >= SLICE && core.file.is_stalled();
-                    if let Err(error) = if is_over { Err(stalled(spent)) } else { self.masters.check_wait() }
-                    {
-                        operation.abandon(&mut core.file);
-                        return Err(error);
+                    if wait_limit == WaitLimit::Slice && spent >= SLICE && core.file.is_stalled() {
+                        break Err(stalled(spent));
+                    }
+                    if let Err(error) = self.masters.check_wait() {
+                        break Err(error);
                     }
                     // The operation may be waiting for the file's own content in the queue.
                     self.masters.op_queue().expedite(|queued| queued == inode.id);
-                    core.wait(until.map_or(WAIT_MAX, |until| until.saturating_sub(now)).min(WAIT_MAX));
+                    let wait = until.map_or(WAIT_MAX, |until| until.saturating_sub(now));
+                    core.wait(wait.min(WAIT_MAX));
                 }
                 Step::Do(action) => {
                     watch(&operation, &core);
+                    // Under the lock, a slow server would block every other use of the file.
                     drop(core);
                     let outcome;
                     (core, outcome) = self.run_action(inode, action);
                     if let Err(error) = outcome {
-                        operation.abandon(&mut core.file);
-                        return Err(error);
+                        break Err(error);
                     }
                 }
             }
-        }
+        };
+
+        // Without this, other operations would go on waiting for one that has ended early.
+        operation.abandon(&mut core.file);
+        result
     }
 
     /// Performs an action and reports the result to the core. Called without the core's lock; returns with it held.
     pub(crate) fn run_action<'a>(&'a self, inode: &'a Inode, action: Action) -> (InodeGuard<'a>, Result<()>) {
         let requested_at = self.meta_cache.next_stamp();
-        let event = match is_interruptible(&action) {
-            true => self.execute(inode.id, action),
-            false => interrupt::masked(|| self.execute(inode.id, action)),
+        let event = if is_interruptible(&action) {
+            self.execute(inode.id, action)
+        } else {
+            interrupt::masked(|| self.execute(inode.id, action))
         };
+
         let mut core = inode.lock();
         let at = EventTime::new(self.clock.monotonic(), requested_at, self.meta_cache.next_stamp());
         let outcome = core.file.apply_event(event, at);
@@ -190,11 +204,11 @@ impl Executor {
                 Event::Prepared(key, grant, done)
             }
             Action::Write(job) => {
-                let how = WriteOptions::of_write(&job);
+                let options = WriteOptions::of_write(&job);
                 let done = match job.payload() {
-                    Payload::Hole => self.chunks.punch(&job, how),
-                    Payload::Extents(extents) => self.chunks.write_extents(&job.grant, &extents, how),
-                    Payload::Piece(offset, data) => self.chunks.write(&job.grant, offset, data, how),
+                    Payload::Hole => self.chunks.punch(&job, options),
+                    Payload::Extents(extents) => self.chunks.write_extents(&job.grant, &extents, options),
+                    Payload::Piece(offset, data) => self.chunks.write(&job.grant, offset, data, options),
                 };
                 // The time of a sync or of a hole says nothing about transfers.
                 if done.is_ok() && !job.sync && !job.piece.is_hole {
@@ -204,11 +218,14 @@ impl Executor {
                 Event::Wrote(job, done)
             }
             Action::Adopt(job) => {
-                let how = WriteOptions::of_adoption(&job);
-                let done = self.chunks.write(&job.grant, 0, &[], how);
+                let options = WriteOptions::of_adoption(&job);
+                let done = self.chunks.write(&job.grant, 0, &[], options);
                 Event::Synced(job, done)
             }
-            Action::Sync(job) => self.execute_sync(job),
+            Action::Sync(job) => {
+                let done = self.chunks.sync(&job.grant);
+                Event::Synced(job, done)
+            }
             Action::WriteInline(job) => self.write_inline(inode, job),
             Action::Commit(mut job) => {
                 let done = self.commit(inode, &mut job);
@@ -232,8 +249,17 @@ impl Executor {
 
     /// Returns the content that arrived with the file's name, if the file has not changed since.
     fn prefetched_content(&self, inode: InodeId, job: &LocateJob) -> Option<Content> {
-        let loaded = self.inodes.get(inode).filter(|_| job.first.raw() == 0)?;
-        let attr = Some(loaded.lock()).filter(|core| core.is_evictable())?.visible()?;
+        if job.first.raw() != 0 {
+            return None;
+        }
+        let loaded = self.inodes.get(inode)?;
+        let attr = {
+            let core = loaded.lock();
+            if !core.is_evictable() {
+                return None;
+            }
+            core.visible()?
+        };
         self.masters.contents.lock().take(&attr, self.clock.monotonic())
     }
 
@@ -278,49 +304,57 @@ impl Executor {
         let Some(loaded) = self.inodes.get(inode) else {
             return self.masters.files().commit_write(inode, job);
         };
-        let together = {
+
+        // The first commit of a new file carries its deferred attributes in the same request.
+        let first_commit = {
             let mut core = loaded.lock();
             let is_new = core.file.attributes().is_some_and(|attr| attr.content_version == 0);
-            let may = is_new && !core.attrs.is_sending() && self.masters.supports_deferred_changes();
-            core.visible().filter(|_| may).map(|visible| (visible.ctime, core.attrs.begin()))
+            let may_combine = is_new && !core.attrs.is_sending() && self.masters.supports_deferred_changes();
+            if may_combine && let Some(visible) = core.visible() {
+                Some((visible.ctime, core.attrs.begin()))
+            } else {
+                None
+            }
         };
-        let Some((ctime, change)) = together else {
+        let Some((ctime, attr_change)) = first_commit else {
             self.attr_sender.send_attributes_once(&loaded)?;
             return self.masters.files().commit_write(inode, job);
         };
+
         let begun = self.meta_cache.stamp();
-        let done = self.masters.files().commit_new(inode, job, ctime, change);
-        if let Some(attr) = done.as_ref().ok().filter(|_| self.masters.supports_packed()) {
+        let committed = self.masters.files().commit_new(inode, job, ctime, attr_change);
+        if let Ok(attr) = &committed
+            && self.masters.supports_packed()
+        {
             // A delegated unlink or rename needs the current attributes.
             self.meta_cache.saved(*attr, begun);
         }
-        if change.is_some() {
-            loaded.lock().attrs.end(done.is_ok());
+        if attr_change.is_some() {
+            loaded.lock().attrs.end(committed.is_ok());
             loaded.wake();
         }
-        done
+        committed
     }
 
-    fn execute_sync(&self, job: SyncJob) -> Event<Attributes> {
-        let done = self.chunks.sync(&job.grant);
-        Event::Synced(job, done)
-    }
-
-    /// Makes everything written before the call visible to all clients; with `durable`, with the guarantees of `fsync`.
-    /// Helper threads sync several chunks in parallel.
-    pub(crate) fn flush_and_commit(self: &Arc<Self>, inode: &Arc<Inode>, durable: bool) -> Result<()> {
-        self.flush_with(inode, durable, WaitLimit::Call)
+    /// Makes everything written before the call visible to all clients. Helper threads sync several chunks in parallel.
+    pub(crate) fn flush_and_commit(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        durability: Durability,
+    ) -> Result<()> {
+        self.flush_with(inode, durability, WaitLimit::Call)
     }
 
     /// Flushes and commits with a limit on the wait.
     pub(crate) fn flush_with(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
-        durable: bool,
-        time_limit: WaitLimit,
+        durability: Durability,
+        wait_limit: WaitLimit,
     ) -> Result<()> {
-        let flush = Flush::new(&inode.lock().file, durable, self.clock.monotonic());
-        self.run_flush(inode, flush, time_limit)
+        let must_sync = durability == Durability::Synced;
+        let flush = Flush::new(&inode.lock().file, must_sync, self.clock.monotonic());
+        self.run_flush(inode, flush, wait_limit)
     }
 
     /// Runs a flush, and sends the file's deferred attributes.
@@ -328,41 +362,51 @@ impl Executor {
         self: &Arc<Self>,
         inode: &Arc<Inode>,
         flush: Flush,
-        time_limit: WaitLimit,
+        wait_limit: WaitLimit,
     ) -> Result<()> {
-        let send_separately = {
+        let mut must_send_attributes = {
             let mut core = inode.lock();
             core.attrs.publish();
             !core.attrs.is_sent() && !core.file.fits_inline() && !self.masters.supports_deferred_changes()
         };
-        let mut is_sent = !send_separately;
-        let mut helped = false;
-        let flushed = self.run_watched(inode, flush, time_limit, |flush, core| {
-            if !is_sent && core.file.has_servers() {
-                is_sent = true;
-                // Send the attributes while the content goes to the chunkservers. Any still unsent are sent before the
-                // commit.
-                let this = Arc::clone(self);
-                let inode = Arc::clone(inode);
-                self.flushers.workers.try_submit(move || drop(this.attr_sender.send_attributes_once(&inode)));
+        let mut has_helpers = false;
+
+        let flushed = self.run_watched(inode, flush, wait_limit, |flush, core| {
+            if must_send_attributes && core.file.has_servers() {
+                must_send_attributes = false;
+                self.send_attributes_in_background(inode);
             }
-            self.widen(inode, flush.sender(), &core.file);
+            self.add_sender(inode, flush.sender(), &core.file);
+
             let helpers = flush.helpers(&core.file).min(self.flushers.in_flight_max() - 1);
-            if helped || helpers == 0 {
-                return;
-            }
-            helped = true;
-            for _ in 0..helpers {
-                let this = Arc::clone(self);
-                let inode = Arc::clone(inode);
-                let flush = flush.clone();
-                // If the queue is full, the caller does the work alone. The caller also sees any error.
-                self.flushers
-                    .workers
-                    .try_submit(move || drop(this.run_with(&inode, flush, WaitLimit::Slice)));
+            if helpers > 0 && !has_helpers {
+                has_helpers = true;
+                self.start_sync_helpers(inode, flush, helpers);
             }
         });
-        flushed.and(self.attr_sender.send_attributes(inode))
+
+        // The attributes are sent even if the data has failed.
+        let attributes_sent = self.attr_sender.send_attributes(inode);
+        flushed?;
+        attributes_sent
+    }
+
+    /// Sends the attributes while the content goes to the chunkservers. Any still unsent are sent before the commit.
+    fn send_attributes_in_background(self: &Arc<Self>, inode: &Arc<Inode>) {
+        let this = Arc::clone(self);
+        let inode = Arc::clone(inode);
+        self.flushers.workers.try_submit(move || drop(this.attr_sender.send_attributes_once(&inode)));
+    }
+
+    /// Runs copies of a flush on other threads, so that its chunks are synced in parallel.
+    fn start_sync_helpers(self: &Arc<Self>, inode: &Arc<Inode>, flush: &Flush, count: usize) {
+        for _ in 0..count {
+            let this = Arc::clone(self);
+            let inode = Arc::clone(inode);
+            let flush = flush.clone();
+            // If the queue is full, the caller does the work alone. The caller also sees any error.
+            self.flushers.workers.try_submit(move || drop(this.run_with(&inode, flush, WaitLimit::Slice)));
+        }
     }
 
     /// Releases all write leases.
@@ -371,17 +415,19 @@ impl Executor {
     }
 
     /// Releases all write leases, with a limit on the wait.
-    pub(crate) fn release_leases_with(&self, inode: &Inode, time_limit: WaitLimit) -> Result<()> {
+    pub(crate) fn release_leases_with(&self, inode: &Inode, wait_limit: WaitLimit) -> Result<()> {
         let now = self.clock.monotonic();
         let release = LeaseRelease::new(&mut self.lock_between_records(inode).file, None, now);
-        self.run_with(inode, release, time_limit)
+        self.run_with(inode, release, wait_limit)
     }
 
     /// Releases a recalled write lease. Returns `false` if that is not possible yet.
     pub(crate) fn release_recalled(&self, inode: &Inode, index: ChunkIndex) -> Result<bool> {
         let release =
             LeaseRelease::recalled(&mut self.lock_between_records(inode).file, index, self.clock.monotonic());
-        release.map_or(Ok(false), |release| self.run_with(inode, release, WaitLimit::Slice).map(|()| true))
+        let Some(release) = release else { return Ok(false) };
+        self.run_with(inode, release, WaitLimit::Slice)?;
+        Ok(true)
     }
 
     /// Locks a file once no append waits for the rest of its record.
@@ -405,10 +451,13 @@ impl Executor {
             drop(self.masters.files().release_leases(inode, &[index]));
             return true;
         };
-        self.release_recalled(&inode, index).unwrap_or_else(|error| {
-        tracing::debug!(inode = %inode.id, %error, "failed to release a recalled write lease; the leader will recall it again");
-        true
-    })
+        match self.release_recalled(&inode, index) {
+            Ok(is_released) => is_released,
+            Err(error) => {
+                tracing::debug!(inode = %inode.id, %error, "failed to release a recalled write lease; the leader will recall it again");
+                true
+            }
+        }
     }
 }
 

@@ -94,33 +94,48 @@ impl Handles {
         let _change = self.admission.writable()?;
         let (node, umasked) = self.admission.new_node(node, umask);
         self.await_leases()?;
+
         let mut tries = 0;
         loop {
-            let number = self.inodes.opens().begin_create();
-            let requested_at = self.meta_cache.next_stamp();
-            let had_expired = self.have_leases_expired();
-            let created = self.names.create(parent, name, &node, umasked, Some(number));
-            self.inodes.opens().end_create(number, created.as_ref().ok().map(|attr| attr.inode));
-            match created {
-                Ok(attr) => {
-                    let file = self.opened_by_create(attr, requested_at);
-                    self.check_lease(attr.inode, had_expired);
-                    self.check_early_recall(attr.inode);
-                    return Ok((attr, file));
-                }
-                Err(error) if !error.is(FsError::Exists) || exclusive => return Err(error),
-                Err(_) => {}
+            match self.create_new(parent, name, &node, umasked) {
+                Err(error) if error.is(FsError::Exists) && !exclusive => {}
+                created => return created,
             }
-            let found = self.dirs.lookup(parent, name).and_then(|attr| Ok((attr, self.open(attr.inode)?)));
+
+            // Without `O_EXCL`, the file that has the name is opened instead.
+            let existing = self.dirs.lookup(parent, name).and_then(|attr| Ok((attr, self.open(attr.inode)?)));
             tries += 1;
-            match found {
+            match existing {
                 // The file was removed after the create found it, so create again.
                 Err(error) if error.is(FsError::NotFound) && tries < CREATE_TRIES => {}
-                other => return other,
+                opened => return opened,
             }
         }
     }
 
+    /// Creates a file, which is open from the same moment on. Fails if the name exists.
+    fn create_new(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        umasked: u16,
+    ) -> Result<(Attributes, Arc<OpenFile>)> {
+        // The create carries the open. Otherwise another client's unlink could delete the file between the two.
+        let open_number = self.inodes.opens().begin_create();
+        let requested_at = self.meta_cache.next_stamp();
+        let had_expired = self.have_leases_expired();
+        let created = self.names.create(parent, name, node, umasked, Some(open_number));
+        self.inodes.opens().end_create(open_number, created.as_ref().ok().map(|attr| attr.inode));
+
+        let attr = created?;
+        let file = self.opened_by_create(attr, requested_at);
+        self.check_lease(attr.inode, had_expired);
+        self.check_early_recall(attr.inode);
+        Ok((attr, file))
+    }
+
+    /// Loads the state of a new file, and returns its first handle.
     fn opened_by_create(&self, attr: Attributes, requested_at: u64) -> Arc<OpenFile> {
         let inode = self.inodes.load(attr.inode);
         let mut core = inode.lock();

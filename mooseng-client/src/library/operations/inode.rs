@@ -330,7 +330,7 @@ impl OpenFile {
     }
 
     /// Records a write through this handle.
-    pub(crate) fn writes(&self) {
+    pub(crate) fn mark_written(&self) {
         self.wrote.store(true, Ordering::Relaxed);
     }
 

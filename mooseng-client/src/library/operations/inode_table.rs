@@ -14,7 +14,7 @@ use super::services::Services;
 use crate::common::config::{ClientConfig, FsyncMode};
 use crate::common::ledger::Record;
 use crate::pure::chunk::PIECE_SIZE;
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 use crate::pure::file::page_version::{Outdated, PageVersion};
 use crate::pure::file::{File, FileOptions, KeptLosses};
 use crate::pure::lease::{OpenFiles, OpenList};
@@ -199,8 +199,8 @@ impl InodeTable {
     fn remember(&self, id: InodeId, pages: PageVersion) {
         let mut remembered = self.page_versions();
         if remembered.len() >= REMEMBERED_MAX {
-            let mut sieve = Sieve::default();
-            remembered.retain(|_, _| sieve.keeps());
+            let mut filter = EvictionFilter::default();
+            remembered.retain(|_, _| filter.keeps());
         }
         remembered.insert(id, pages);
     }

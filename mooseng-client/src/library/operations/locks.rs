@@ -21,7 +21,7 @@ use self::caches::LockCaches;
 use self::closes::MayBeClosed;
 use crate::common::ledger::{Ledger, Record, Records, Slot};
 use crate::common::program::Program;
-use crate::pure::locks::Fate;
+use crate::pure::locks::LockRecovery;
 use crate::pure::locks::{Action, CallKind, Conditions, Effect, Job, Locks};
 use crate::runtime::master::MasterClient;
 use crate::runtime::messages::locks::{file_locks, notice};
@@ -153,7 +153,11 @@ impl LockService {
     }
 
     /// As [`Locks::inherit`].
-    pub(crate) fn inherit(self: &Arc<Self>, records: &[Record], fate: impl Fn(InodeId, LockOwner) -> Fate) {
+    pub(crate) fn inherit(
+        self: &Arc<Self>,
+        records: &[Record],
+        fate: impl Fn(InodeId, LockOwner) -> LockRecovery,
+    ) {
         self.update(|state, now| state.locks.inherit(records, fate, now));
     }
 
@@ -186,7 +190,7 @@ impl LockService {
             return;
         }
         if notice.revoked {
-            self.masters.revocations.heard();
+            self.masters.revocations.note_revocation();
         }
         self.update(|state, now| {
             for inode in &notice.ready {

@@ -120,21 +120,32 @@ impl Names {
         umasked: u16,
         open: Option<u64>,
     ) -> Result<Attributes> {
-        let spent = self.quotas.for_create(parent, node.caller)?;
-        let created = if spent.is_some()
-            && let Some(created) = self.make_delegated(parent, name, node, umasked, open)?
-        {
-            created
-        } else {
-            let created = self.change_name(parent, name, || {
-                self.masters.namespace().create(parent, name, node, open, umasked)
-            })?;
-            if created.kind == FileKind::Directory {
-                self.meta_cache.enter().mark_empty(created.inode);
-            }
-            created
+        // Only the masters can decide without quota credit: a local create could exceed the quota.
+        let credit = self.quotas.for_create(parent, node.caller)?;
+        let delegated =
+            if credit.is_some() { self.make_delegated(parent, name, node, umasked, open)? } else { None };
+        let created = match delegated {
+            Some(created) => created,
+            None => self.make_at_masters(parent, name, node, umasked, open)?,
         };
         self.masters.credits.lock().created(parent, created.inode);
+        Ok(created)
+    }
+
+    /// Has the leader create an object. Its reply may delegate the directory, so that later creates are local.
+    fn make_at_masters(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        umasked: u16,
+        open: Option<u64>,
+    ) -> Result<Attributes> {
+        let request = || self.masters.namespace().create(parent, name, node, open, umasked);
+        let created = self.change_name(parent, name, request)?;
+        if created.kind == FileKind::Directory {
+            self.meta_cache.enter().mark_empty(created.inode);
+        }
         Ok(created)
     }
 
@@ -354,25 +365,29 @@ impl Names {
         if self.masters.cell().may_reserve(name) || !self.admission.may_defer_changes() {
             return Ok(None);
         }
-        let make = || self.masters.op_queue().make(parent, name, node, umasked, open);
-        if let Some(created) = make() {
+        let queue_create = || self.masters.op_queue().make(parent, name, node, umasked, open);
+        if let Some(created) = queue_create() {
             return Ok(Some(created));
         }
-        let lacks_acl = {
-            let mut cache = self.meta_cache.enter();
-            let now = self.meta_cache.now();
-            cache.attributes(parent, now).is_some_and(|known| known.attr.flags().has(InodeFlags::DEFAULT_ACL))
-                && cache.is_delegated(parent, now)
-                && cache.acl(parent, AclKind::Default, now).is_none()
-        };
-        if !lacks_acl {
+
+        // The new object's permissions depend on the default ACL, so the queue refuses while that is not cached.
+        if !self.lacks_default_acl(parent) {
             return Ok(None);
         }
         match self.attrs.fetch_acl(parent, AclKind::Default) {
             // The masters report a refusal again, for the create itself.
-            Ok(_) | Err(ClientError::Refused(_)) => Ok(make()),
+            Ok(_) | Err(ClientError::Refused(_)) => Ok(queue_create()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether a directory is delegated and has a default ACL that is not cached.
+    fn lacks_default_acl(&self, directory: InodeId) -> bool {
+        let mut cache = self.meta_cache.enter();
+        let now = self.meta_cache.now();
+        cache.attributes(directory, now).is_some_and(|known| known.attr.flags().has(InodeFlags::DEFAULT_ACL))
+            && cache.is_delegated(directory, now)
+            && cache.acl(directory, AclKind::Default, now).is_none()
     }
 
     /// Implements [`Client::sync_names`](crate::Client::sync_names).

@@ -11,7 +11,7 @@ use mooseng_types::{Attributes, BLOCK_SIZE, FileKind, FsError, InodeId, SetAttr}
 use super::attr_reader::AttrReader;
 use super::base::Base;
 use super::closed_files::ClosedFiles;
-use super::executor::Executor;
+use super::executor::{Durability, Executor};
 use super::inode::Inode;
 use super::inode_table::InodeTable;
 use super::reader::Reader;
@@ -287,7 +287,7 @@ impl Quotas {
         let is_short = matches!(granted, Ok((Some(Amount::ZERO), None)));
         if is_short && !returned.contains(&account) {
             returned.push(account);
-            return self.give_back(account).map(|()| true);
+            return self.flush_and_return(account).map(|()| true);
         }
         let mut credits = self.masters.credits.lock();
         if let Ok((credit, counts)) = &granted {
@@ -308,7 +308,7 @@ impl Quotas {
     }
 
     /// Writes back what was spent from a busy account, returns its credit, and releases it.
-    fn give_back(&self, account: Account) -> Result<()> {
+    fn flush_and_return(&self, account: Account) -> Result<()> {
         let result = self.write_back(account).and_then(|()| self.masters.quotas().return_credit(account));
         self.masters.credits.lock().release(account, result.is_ok());
         result
@@ -331,7 +331,7 @@ impl Quotas {
             };
             // A file that has lost its data reports that to its own writers.
             if unsaved.is_some_and(is_charged)
-                && let Err(error) = self.executor.flush_and_commit(&file, false)
+                && let Err(error) = self.executor.flush_and_commit(&file, Durability::Visible)
                 && !file.lock().file.is_clean()
             {
                 return Err(error);
@@ -346,7 +346,7 @@ impl Quotas {
         for account in due {
             let this = Arc::clone(self);
             let job = move || {
-                if let Err(error) = interrupt::within(RETURN_LIMIT, || this.give_back(account)) {
+                if let Err(error) = interrupt::within(RETURN_LIMIT, || this.flush_and_return(account)) {
                     tracing::debug!(%account, %error, "failed to return credit; retrying");
                 }
             };

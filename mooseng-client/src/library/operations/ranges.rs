@@ -13,7 +13,7 @@ use super::attr_reader::AttrReader;
 use super::attr_writer::AttrWriter;
 use super::base::Base;
 use super::closed_files::ClosedFiles;
-use super::executor::Executor;
+use super::executor::{Durability, Executor};
 use super::inode::{Inode, OpenFile};
 use super::reader::Reader;
 use super::writer::Writer;
@@ -177,7 +177,7 @@ impl Ranges {
             let map = self.reader.fetch_data_map(inode, at)?;
             let ranges: Vec<_> = map.chunk_data_in(at..end).collect();
             if !ranges.is_empty() {
-                file.writes();
+                file.mark_written();
                 self.executor.run(inode, Punch::new(ranges, self.clock.wall()))?;
             }
             at = map.section.end;
@@ -210,7 +210,7 @@ impl Ranges {
     ) -> Result<()> {
         self.closed_files.flush_closed(Some(inode.id))?;
         // This also sends the deferred attributes of a new file.
-        self.executor.flush_and_commit(inode, false)?;
+        self.executor.flush_and_commit(inode, Durability::Visible)?;
         let pause = PauseWrites::new(&inode.lock().file, self.clock.monotonic());
         self.executor.run(inode, pause)?;
         let requested_at = self.meta_cache.next_stamp();

@@ -101,83 +101,107 @@ impl Reader {
         }
         // An interrupted revalidation must not count as a completed one.
         self.masters.check_wait()?;
-        let (size, (key, cacheable), small) = {
-            let mut core = inode.lock();
-            if let Some(pages) = core.file.page_version() {
-                pages.unused = 0;
-            }
-            let is_small =
-                core.file.size() <= SMALL_BYTES && core.is_evictable() && self.config.read_ahead_bytes > 0;
-            (core.file.size(), core.file.cacheable(), is_small.then(|| core.visible()).flatten())
-        };
+
+        let mut core = inode.lock();
+        if let Some(pages) = core.file.page_version() {
+            pages.unused = 0;
+        }
+        let size = core.file.size();
+        let (content_key, cacheable_length) = core.file.cacheable();
+        let is_small_and_clean =
+            size <= SMALL_BYTES && core.is_evictable() && self.config.read_ahead_bytes > 0;
+        let small_file = if is_small_and_clean { core.visible() } else { None };
+        drop(core);
+
         if offset >= size || length == 0 {
             return Ok(Bytes::new());
         }
         let length = length.min(size - offset);
-        if let Some(data) = small.and_then(|attr| self.read_grouped(&attr, offset..offset + length)) {
+        let range = offset..offset + length;
+        if let Some(attr) = small_file
+            && let Some(data) = self.read_grouped(&attr, range.clone())
+        {
             return Ok(data);
         }
-        match offset + length <= cacheable {
-            true => self.read_through_cache(file, key, offset, length, cacheable),
-            false => self.read_range(inode, offset, length, Mode::Demand),
+        // The cache holds only committed data, so a read of dirty data through it would miss local writes.
+        if range.end <= cacheable_length {
+            self.read_through_cache(file, content_key, range, cacheable_length)
+        } else {
+            self.read_range(inode, offset, length, Mode::Demand)
         }
     }
 
-    /// Reads from the read-ahead cache and prefetches further pieces.
+    /// Reads from the read-ahead cache and prefetches further pieces. `content_key` changes with the file's content, so
+    /// no piece of an earlier content is found.
     fn read_through_cache(
         self: &Arc<Self>,
         file: &OpenFile,
-        content: u64,
-        offset: u64,
-        length: u64,
+        content_key: u64,
+        range: Range<u64>,
         size: u64,
     ) -> Result<Bytes> {
         let inode = &file.inode;
-        let key = |number| PieceKey { inode: inode.id, state: content, number };
         let now = self.clock.monotonic();
-        self.read_ahead(file, content, offset..offset + length, size, now);
-        let first = offset / PIECE_SIZE;
-        let last = (offset + length - 1) / PIECE_SIZE;
+        self.read_ahead(file, content_key, range.clone(), size, now);
+
         let mut buffers = SmallVec::new();
-        for number in first..=last {
-            let start = offset.max(number * PIECE_SIZE);
-            let end = (offset + length).min((number + 1) * PIECE_SIZE);
-            match self.cache.read(key(number), start..end, now)? {
-                Some(bytes) => buffers.push(bytes),
-                None => {
-                    let bytes = self.read_range(inode, start, end - start, Mode::Demand)?;
-                    let is_end_of_file = (bytes.len() as u64) < end - start;
-                    buffers.push(bytes);
-                    // The file has been truncated meanwhile: later pieces in the cache are obsolete.
-                    if is_end_of_file {
-                        break;
-                    }
-                }
+        for number in range.start / PIECE_SIZE..=(range.end - 1) / PIECE_SIZE {
+            let start = range.start.max(number * PIECE_SIZE);
+            let end = range.end.min((number + 1) * PIECE_SIZE);
+            let key = PieceKey { inode: inode.id, state: content_key, number };
+            if let Some(cached) = self.cache.read(key, start..end, now)? {
+                buffers.push(cached);
+                continue;
+            }
+
+            let bytes = self.read_range(inode, start, end - start, Mode::Demand)?;
+            let is_end_of_file = (bytes.len() as u64) < end - start;
+            buffers.push(bytes);
+            // The file has been truncated meanwhile: later pieces in the cache are obsolete.
+            if is_end_of_file {
+                break;
             }
         }
-        Ok(joined(buffers, length))
+        Ok(joined(buffers, range.end - range.start))
     }
 
     /// Starts the fetches that a read calls for.
-    fn read_ahead(self: &Arc<Self>, file: &OpenFile, state: u64, read: Range<u64>, size: u64, now: Duration) {
+    fn read_ahead(
+        self: &Arc<Self>,
+        file: &OpenFile,
+        content_key: u64,
+        read: Range<u64>,
+        size: u64,
+        now: Duration,
+    ) {
         let inode = &file.inode;
-        let space = self.config.read_ahead_bytes.min(RESIDENT_BYTES) as u64;
+        let cache_bytes = self.config.read_ahead_bytes.min(RESIDENT_BYTES) as u64;
         let mut ahead = inode.read_ahead.lock();
-        let lacks_cache = file.lacks_cache.load(Ordering::Relaxed);
-        let is_kept = lacks_cache && size <= space / 2;
-        let is_whole = read == (0..size) && size <= PIECE_SIZE;
-        if space == 0 || !ahead.is_calm(state, now) || (is_whole && !is_kept) {
+        let lacks_page_cache = file.lacks_cache.load(Ordering::Relaxed);
+        let keeps_pieces = lacks_page_cache && size <= cache_bytes / 2;
+        let reads_whole_file = read == (0..size) && size <= PIECE_SIZE;
+        if cache_bytes == 0 || !ahead.changes_rarely(content_key, now) || (reads_whole_file && !keeps_pieces)
+        {
             return;
         }
+
+        // Returns `false` if the cache is full.
         let fetch = |range: Range<u64>, stream: Option<&Position>| {
-            let key = PieceKey { inode: inode.id, state, number: range.start / PIECE_SIZE };
-            let claimed = self.cache.claim(key, range.clone(), stream.filter(|_| !is_kept), now);
-            claimed.map(|loading| self.prefetch(inode, loading, state, range)) != Err(Refusal::Full)
+            let key = PieceKey { inode: inode.id, state: content_key, number: range.start / PIECE_SIZE };
+            let stream = if keeps_pieces { None } else { stream };
+            match self.cache.claim(key, range.clone(), stream, now) {
+                Ok(loading) => {
+                    self.prefetch(inode, loading, content_key, range);
+                    true
+                }
+                Err(refusal) => refusal != Refusal::Full,
+            }
         };
-        if is_kept || ahead.is_retry(&read) || (lacks_cache && ahead.is_repeated(&read)) {
+        if keeps_pieces || ahead.is_retry(&read) || (lacks_page_cache && ahead.is_repeated(&read)) {
             let start = read.start - read.start % PIECE_SIZE;
             fetch(start..size.min(start + PIECE_SIZE), None);
         }
+
         let span_bytes = self.fetchers.span_bytes() as u64;
         let timing = Timing { now, fetch: self.fetchers.latency(), span_bytes };
         ahead.on_read(read, size, timing, |range, stream| fetch(range, Some(stream)));
@@ -189,7 +213,8 @@ impl Reader {
         self.cache.trim(now);
     }
 
-    fn prefetch(self: &Arc<Self>, inode: &Arc<Inode>, loading: Loading, state: u64, range: Range<u64>) {
+    /// Has a worker read a piece into the cache.
+    fn prefetch(self: &Arc<Self>, inode: &Arc<Inode>, loading: Loading, content_key: u64, range: Range<u64>) {
         let this = Arc::clone(self);
         let inode = Arc::clone(inode);
         let lane = Lane::Fetch(inode.id, ChunkIndex::of_offset(range.start));
@@ -201,8 +226,10 @@ impl Reader {
             let begun = this.clock.monotonic();
             let read = this.read_range(&inode, range.start, range.end - range.start, Mode::Ahead);
             // Data read while the content changed matches no version of it.
-            let still = inode.lock().file.cacheable().0 == state;
-            if let (Ok(data), true) = (read, still) {
+            let (current_key, _) = inode.lock().file.cacheable();
+            if let Ok(data) = read
+                && current_key == content_key
+            {
                 this.fetchers.completed(data.len(), begun, this.clock.monotonic());
                 loading.complete(data);
             }
@@ -221,25 +248,28 @@ impl Reader {
 
     /// Reads a range as the file's core plans it; fewer bytes only at the end of the file.
     fn read_range(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Bytes> {
-        let mut search_pauses = SEARCH_PAUSES.into_iter().filter(|_| mode == Mode::Demand);
-        // A failure may concern only bytes that a patch hides, so any further attempt reads exactly what it needs.
-        let plan = self.plan(inode, offset, length, mode)?;
+        let mut plan = self.plan(inode, offset, length, mode)?;
         if plan.base.len() > 2 {
             match self.read_gathered(inode, &plan, mode) {
                 Ok(Some(bytes)) => return Ok(bytes),
+                // A failure may concern only bytes that a patch hides, so any further attempt reads exactly what it needs.
                 Ok(None) | Err(ClientError::Unreadable(Unreadable::NoWholeCopy)) => {}
                 Err(error) => return Err(error),
             }
+            plan = self.plan(inode, offset, length, mode)?;
         }
-        let mut first_plan = Some(plan).filter(|plan| plan.base.len() <= 2);
+
+        let search_pauses: &[Duration] = if mode == Mode::Demand { &SEARCH_PAUSES } else { &[] };
+        let mut search_pauses = search_pauses.iter().copied();
         loop {
-            let plan = first_plan.take().map_or_else(|| self.plan(inode, offset, length, mode), Ok)?;
             let read = |range, source: &Source, _: &[Span]| {
                 self.read_or_search(inode, range, source, mode, &mut search_pauses)
             };
             if let Some(bytes) = assemble(&plan, read)? {
                 return Ok(bytes);
             }
+            // The range was truncated, overwritten or stored differently meanwhile.
+            plan = self.plan(inode, offset, length, mode)?;
         }
     }
 
@@ -261,6 +291,7 @@ impl Reader {
         })
     }
 
+    /// Plans a read. The file's core first has the chunks located, unless their locations are cached.
     fn plan(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Plan> {
         if mode == Mode::Ahead {
             return interrupt::within(READ_AHEAD_TIMEOUT, || self.plan(inode, offset, length, Mode::Demand));
@@ -336,21 +367,24 @@ impl Reader {
             return Err(Unreadable::NoAnswer.into());
         }
         loop {
+            // `read` chooses the copies and decides when to hedge; `reads` holds the connections.
             let step = read.next(&mut self.chunks.hedging(), self.clock.monotonic())?;
-            let result = match step {
+            let reply = match step {
                 RangeStep::Done(bytes) => {
+                    // If the snapshot was removed meanwhile, its chunk may have been written, and this is not its data.
                     if (may_be_newer || reads.may_be_newer) && snapshot::is_in_range(inode.id) {
                         self.attrs.confirm_snapshot(inode.id)?;
                     }
                     return Ok(Some(bytes));
                 }
-                RangeStep::Ask(request) => {
-                    reads.request(source, request).map(|result| (request.place, result))
-                }
+                RangeStep::Ask(request) => reads.request(source, request).map(|reply| (request.place, reply)),
                 RangeStep::Listen(wait) => reads.wait_for_reply(source, wait),
                 RangeStep::Again(pause) => {
+                    // Late replies of the old round must not pass for those of the new one.
                     may_be_newer |= reads.may_be_newer;
                     reads = PendingReads::new(&self.chunks, timeout);
+
+                    // The chunk may have moved, so it is located again.
                     let lost = read.lost();
                     inode.lock().file.unreadable(range.index, source, lost, self.clock.monotonic());
                     self.back_off(pause)?;
@@ -363,8 +397,8 @@ impl Reader {
             };
             // Check before recording the result: an interrupted connect is not the server's fault.
             self.masters.check_wait()?;
-            if let Some((position, result)) = result {
-                read.on_reply(position, result, &mut self.chunks.hedging(), self.clock.monotonic());
+            if let Some((position, reply)) = reply {
+                read.on_reply(position, reply, &mut self.chunks.hedging(), self.clock.monotonic());
             }
         }
     }
@@ -397,9 +431,12 @@ fn assemble(
                 while at < end {
                     let length = (PIECE_SIZE - at % PIECE_SIZE).min(end - at);
                     let range = ChunkExtent { index: extent.index, offset: at, length };
-                    let bytes = match piece::covers(&plan.over, range.index.start() + at, length) {
-                        true => Some(zeros(length)),
-                        false => read(range, source, &plan.base[number + 1..])?,
+                    // Dirty data replaces these bytes anyway, so no server is asked for them.
+                    let is_overwritten = piece::covers(&plan.over, range.index.start() + at, length);
+                    let bytes = if is_overwritten {
+                        Some(zeros(length))
+                    } else {
+                        read(range, source, &plan.base[number + 1..])?
                     };
                     let Some(bytes) = bytes else { return Ok(None) };
                     buffers.push(bytes);

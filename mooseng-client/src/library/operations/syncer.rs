@@ -10,7 +10,7 @@ use super::access_times::AccessTimeWriter;
 use super::admission::Admission;
 use super::base::Base;
 use super::closed_files::ClosedFiles;
-use super::executor::Executor;
+use super::executor::{Durability, Executor};
 use super::handles::Handles;
 use super::inode_table::InodeTable;
 use super::writer::Writer;
@@ -74,7 +74,7 @@ impl Syncer {
             let is_saved = !core.file.owes_flush(true) && core.attrs.is_sent();
             drop(core);
             if !is_saved {
-                let flushed = self.executor.flush_and_commit(&inode, true);
+                let flushed = self.executor.flush_and_commit(&inode, Durability::Synced);
                 if outcome.is_ok() {
                     outcome = flushed;
                 }
@@ -90,7 +90,7 @@ impl Syncer {
         let mut unsaved = self.inodes.all();
         unsaved.retain(|inode| !inode.lock().is_evictable());
         parallel::try_for_each(&unsaved, |inode| {
-            self.executor.flush_and_commit(inode, true)?;
+            self.executor.flush_and_commit(inode, Durability::Synced)?;
             self.executor.release_leases(inode)
         })?;
         self.save_rescued();

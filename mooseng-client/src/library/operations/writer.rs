@@ -14,7 +14,7 @@ use super::admission::Admission;
 use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::data_sync::DataSync;
-use super::executor::Executor;
+use super::executor::{Durability, Executor};
 use super::inode::OpenFile;
 use super::inode_table::InodeTable;
 use super::quotas::Quotas;
@@ -93,32 +93,37 @@ impl Writer {
     /// Like [`Client::write`](crate::Client::write), also while the masters or a quota are full: for data that a refusal would lose.
     pub(crate) fn write_accepted(self: &Arc<Self>, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
         let _change = self.admission.writable()?;
-        let end = offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_SIZE_MAX);
-        if end.is_none() {
+        if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_SIZE_MAX) {
             return Err(FsError::FileTooLarge.into());
         }
-        let mut at = offset;
+
+        let mut position = offset;
         for slice in data.chunks(PIECE_SIZE as usize) {
-            self.write_piece(file, at, slice)?;
-            at += slice.len() as u64;
+            self.write_piece(file, position, slice)?;
+            position += slice.len() as u64;
         }
         Ok(())
     }
 
+    /// Copies at most one piece into the write buffer.
     fn write_piece(self: &Arc<Self>, file: &OpenFile, offset: u64, slice: &[u8]) -> Result<()> {
         let inode = &file.inode;
+        // This may wait for write-back, which needs the file's lock, so it comes first.
         let permit = self.reserve_buffer(inode, slice.len())?;
+
         let mut core = inode.lock();
+        // A program learns that earlier data was lost before it writes more.
         file.report_error(&mut core, Syscall::Write)?;
-        file.writes();
+        file.mark_written();
         core.add_permit(permit);
         core.attrs.written();
-        let full = core.file.write(offset, slice, self.clock.wall());
+        let has_full_piece = core.file.write(offset, slice, self.clock.wall());
         let now = self.clock.monotonic();
         core.file.mark_dirty(offset, slice.len() as u64, now);
         core.last_used = now;
         drop(core);
-        if full {
+
+        if has_full_piece {
             self.executor.flush_in_background(inode);
         }
         Ok(())
@@ -144,7 +149,7 @@ impl Writer {
             let append = {
                 let mut core = inode.lock();
                 file.report_error(&mut core, Syscall::Write)?;
-                file.writes();
+                file.mark_written();
                 core.last_used = self.clock.monotonic();
                 core.attrs.written();
                 let data = Bytes::copy_from_slice(slice);
@@ -180,13 +185,14 @@ impl Writer {
             core.attrs.publish();
             core.file.owes_flush(wrote) || !core.attrs.is_sent()
         };
-        let outcome = if owes { self.executor.flush_and_commit(&file.inode, must_sync) } else { Ok(()) };
+        let durability = if must_sync { Durability::Synced } else { Durability::Visible };
+        let outcome = if owes { self.executor.flush_and_commit(&file.inode, durability) } else { Ok(()) };
         self.flush_result(file, wrote, outcome, Syscall::Close)
     }
 
     /// Implements [`Client::fsync`](crate::Client::fsync).
     pub(crate) fn fsync(&self, file: &OpenFile) -> Result<()> {
-        self.sync_with(file, || self.executor.flush_and_commit(&file.inode, true))
+        self.sync_with(file, || self.executor.flush_and_commit(&file.inode, Durability::Synced))
     }
 
     /// Implements [`Client::fdatasync`](crate::Client::fdatasync).
@@ -194,12 +200,17 @@ impl Writer {
         self.sync_with(file, || self.data_sync.sync_data(&file.inode))
     }
 
+    /// Makes a file durable: first its name, and then its content with `sync`.
     fn sync_with(&self, file: &OpenFile, sync: impl FnOnce() -> Result<()>) -> Result<()> {
         let wrote = file.take_wrote();
-        // Also make the file's name and its ancestors durable.
-        let outcome = self.masters.flush_ops().and_then(|()| sync());
-        let outcome = outcome.and_then(|()| self.masters.op_queue().check_rejections(Some(file.inode())));
-        self.flush_result(file, wrote, outcome, Syscall::Sync)
+        let sync_name_and_content = || {
+            // The create of the file or of an ancestor may still be queued, and a crash would lose it with the data.
+            self.masters.flush_ops()?;
+            sync()?;
+            // The masters may have rejected that create after it returned to the program.
+            self.masters.op_queue().check_rejections(Some(file.inode()))
+        };
+        self.flush_result(file, wrote, sync_name_and_content(), Syscall::Sync)
     }
 
     /// Returns the result of a flush or sync. After a failure, the next one covers the same writes.
@@ -211,12 +222,17 @@ impl Writer {
         syscall: Syscall,
     ) -> Result<()> {
         if wrote && outcome.is_err() {
-            file.writes();
+            file.mark_written();
         }
         if matches!(outcome, Err(ClientError::Interrupted)) {
             // The program may never see this result, so an error has to wait for the next call.
             return outcome;
         }
-        self.masters.failure().call(|| file.report_error(&mut file.inode.lock(), syscall).and(outcome))
+
+        // A flush succeeds once nothing is dirty, even if data was dropped on the way. The loss is reported here.
+        self.masters.failure().call(|| {
+            file.report_error(&mut file.inode.lock(), syscall)?;
+            outcome
+        })
     }
 }

@@ -80,18 +80,26 @@ impl CellFs {
     pub(crate) fn create(
         &self,
         ids: Ids<'_>,
-        name: Name<'_>,
+        (parent, name): Name<'_>,
         node: NewNode,
         umask: u16,
         mode: OpenMode,
     ) -> Result<(Attributes, Arc<OpenFile>)> {
-        let node = self.check_create(ids, name.0, node)?;
-        let (attr, file) =
-            self.client.handles.create(name.0, name.1, &node, mode.has(libc::O_EXCL), umask)?;
+        let node = self.check_create(ids, parent, node)?;
+        let is_exclusive = mode.has(libc::O_EXCL);
+        let (attr, file) = self.client.handles.create(parent, name, &node, is_exclusive, umask)?;
         let Some((existing, _)) = file.at_open() else { return Ok((attr, file)) };
+
+        // Only the right to create was checked. Without the checks of an open, the caller could write a file that
+        // another user has just created.
         self.admit_open(&file, mode)?;
-        let checked = self.open_existing(ids, name.0, &file, existing, mode);
-        Ok((checked.inspect_err(|_| self.close_refused(&file))?, file))
+        match self.open_existing(ids, parent, &file, existing, mode) {
+            Ok(attr) => Ok((attr, file)),
+            Err(error) => {
+                self.close_refused(&file);
+                Err(error)
+            }
+        }
     }
 
     /// Implements `O_TMPFILE`.

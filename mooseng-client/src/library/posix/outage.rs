@@ -41,17 +41,17 @@ impl Outage {
         namespace: &Namespace,
         cell: CellId,
         mut attempt: impl FnMut() -> bool,
-    ) -> Asked {
+    ) -> LeaderOutcome {
         let mut patience = match namespace.open_client(CellId::ROOT) {
             Some(root) => PATIENCE + root.masters.timers().rtt_max() * ROUND_TRIPS,
-            None if cell == CellId::ROOT => return Asked::Lost,
+            None if cell == CellId::ROOT => return LeaderOutcome::Lost,
             None => PATIENCE,
         };
         let now = || namespace.clock().monotonic();
         while !self.is_lost(namespace, cell) {
             let begun = now();
             if interrupt::within(patience, &mut attempt) {
-                return Asked::Finished;
+                return LeaderOutcome::Finished;
             }
             let waited = now().saturating_sub(begun);
             if waited < patience || leader_silence(namespace, cell) >= waited {
@@ -60,21 +60,21 @@ impl Outage {
             }
             // Checked only now, so that callers whose limit is shorter than the patience also reveal an outage.
             if interrupt::check().is_err() {
-                return Asked::Finished;
+                return LeaderOutcome::Finished;
             }
             if waited < patience && !self.is_lost(namespace, cell) {
-                return Asked::Failed;
+                return LeaderOutcome::Failed;
             }
             // The leader may be waiting for another client.
             patience = patience.saturating_mul(2);
         }
-        Asked::Lost
+        LeaderOutcome::Lost
     }
 }
 
 /// How the attempts to ask a leader have ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum LeaderOutcome {
     /// With an answer, or with the caller's interruption.
     Finished,
     /// With a failure that is no outage, which the caller must get.

@@ -127,7 +127,7 @@ impl CellFs {
     ) -> Result<()> {
         let is_squashed = ids.squash != Squash::None;
         // Linux ignores an ACL whose mask is empty.
-        let heeds_acl = is_squashed || self.duties.has_acls && attr.mode & GROUP_BITS != 0;
+        let heeds_acl = is_squashed || self.checks.has_acls && attr.mode & GROUP_BITS != 0;
         let acl = if heeds_acl { self.client.attrs.acl(attr, AclKind::Access)? } else { None };
         ids.as_actor(attr, acl.as_ref(), |actor| {
             rule(Attempt { actor, attr, acl: acl.as_ref(), is_squashed })

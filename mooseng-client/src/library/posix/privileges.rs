@@ -30,7 +30,7 @@ impl CellFs {
     pub(super) fn reduced_mode(&self, inode: InodeId, cause: Cause, ids: Ids<'_>) -> Result<Option<u16>> {
         // A kernel that clears the bits itself still misses a write that bypasses its cache, and a squashed root.
         let changes_content = matches!(cause, Cause::UnprivilegedWrite | Cause::UncheckedWrite);
-        if !self.duties.drops_privileges && !changes_content {
+        if !self.checks.drops_privileges && !changes_content {
             return Ok(None);
         }
         // The result replaces the whole mode, so an old one would undo another client's `chmod`.
@@ -48,7 +48,7 @@ impl CellFs {
     /// Returns the cause for a write or truncation that the kernel has not marked as unprivileged. An old kernel marks few,
     /// and clears only the bits of the mode that it has cached.
     pub(super) fn unreported_cause(&self) -> Option<Cause> {
-        if self.duties.drops_privileges { None } else { Some(Cause::UncheckedWrite) }
+        if self.checks.drops_privileges { None } else { Some(Cause::UncheckedWrite) }
     }
 
     /// Returns the cause for a truncation. The kernel does not mark that of a squashed root, who has no privileges here.

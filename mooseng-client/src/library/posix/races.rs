@@ -42,10 +42,10 @@ impl CellFs {
     /// caller whose credentials `/proc` does not show, as in a user namespace, where an overlay lends those of its mounter.
     pub(crate) fn confirm_access(&self, ids: Ids<'_>, inode: InodeId, wanted: u16) -> Result<()> {
         let real = ids.unsquashed();
-        let Some(uid) = real.uid.filter(|uid| self.duties.kernel_checks && *uid != 0) else { return Ok(()) };
+        let Some(uid) = real.uid.filter(|uid| self.checks.kernel_checks && *uid != 0) else { return Ok(()) };
         // The operation itself reports an object that is gone.
         let Ok(attr) = self.client.attrs.current_attr(inode) else { return Ok(()) };
-        let heeds_acl = self.duties.has_acls && attr.mode & 0o070 != 0;
+        let heeds_acl = self.checks.has_acls && attr.mode & 0o070 != 0;
         let acl = self.client.attrs.acl(&attr, AclKind::Access)?;
         let acl = if heeds_acl { acl } else { None };
         match judge_open(
@@ -68,7 +68,7 @@ impl CellFs {
         needs_owner: impl FnOnce(&Attributes) -> bool,
     ) -> Result<()> {
         let real = ids.unsquashed();
-        let Some(uid) = real.uid.filter(|uid| self.duties.kernel_checks && *uid != 0) else { return Ok(()) };
+        let Some(uid) = real.uid.filter(|uid| self.checks.kernel_checks && *uid != 0) else { return Ok(()) };
         let is_foreign =
             self.client.attrs.current_attr(inode).is_ok_and(|attr| attr.uid != uid && needs_owner(&attr));
         let is_refused =
@@ -84,7 +84,7 @@ impl CellFs {
         }
         let real = ids.unsquashed();
         let is_ordinary = real.uid.is_some_and(|uid| uid != 0) && real.privilege() == Privilege::None;
-        if !self.duties.kernel_checks || !is_ordinary || !real.shares_user_namespace() {
+        if !self.checks.kernel_checks || !is_ordinary || !real.shares_user_namespace() {
             return Ok(change);
         }
         let Ok(attr) = self.client.attrs.current_attr(inode) else { return Ok(change) };
@@ -112,9 +112,9 @@ impl CellFs {
             _ => return Err(self.look_up_again(ids)),
         };
         let truncates = flags.0 & libc::O_TRUNC != 0;
-        if self.duties.kernel_checks {
+        if self.checks.kernel_checks {
             let acl = self.client.attrs.acl(&attr, AclKind::Access)?;
-            let acl = if self.duties.has_acls { acl } else { None };
+            let acl = if self.checks.has_acls { acl } else { None };
             match judge_open(
                 Accessor { uid, groups: &real.groups() },
                 real.privilege(),

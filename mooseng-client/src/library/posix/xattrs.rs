@@ -23,7 +23,7 @@ impl CellFs {
         kind: AclKind,
         object: impl FnOnce() -> Result<Attributes>,
     ) -> Result<Bytes> {
-        require(self.duties.has_acls, FsError::NotSupported)?;
+        require(self.checks.has_acls, FsError::NotSupported)?;
         Ok(self.client.attrs.acl(&object()?, kind)?.ok_or(FsError::NoAttribute)?.encode().into())
     }
 
@@ -52,7 +52,7 @@ impl CellFs {
 
     /// Sets an ACL, or removes it if `value` is empty.
     pub(crate) fn set_acl(&self, ids: Ids<'_>, inode: InodeId, kind: AclKind, value: &[u8]) -> Result<()> {
-        require(self.duties.has_acls, FsError::NotSupported)?;
+        require(self.checks.has_acls, FsError::NotSupported)?;
         self.check_set_xattr(ids, inode, kind.attribute(), value.is_empty())?;
         self.client.attr_writer.set_acl(inode, kind, value, |attr| {
             let caller = ids.capabilities_over(attr);
@@ -66,7 +66,7 @@ impl CellFs {
     /// Returns the names that the caller may see. A client without ACLs hides those of other clients.
     pub(crate) fn list_xattrs(&self, ids: Ids<'_>, inode: InodeId) -> Result<Vec<Bytes>> {
         let mut names = self.client.listxattr(inode)?;
-        names.retain(|name| self.duties.has_acls || AclKind::of_attribute(name).is_none());
+        names.retain(|name| self.checks.has_acls || AclKind::of_attribute(name).is_none());
         if names.iter().any(|name| is_trusted_attribute(name)) && !ids.capabilities().sees_trusted {
             names.retain(|name| !is_trusted_attribute(name));
         }

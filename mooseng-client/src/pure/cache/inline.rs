@@ -25,14 +25,14 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 pub(crate) type Content = (Opened<Attributes>, Vec<Located>);
 
 #[derive(Debug)]
-struct Kept {
+struct CachedContent {
     content: Content,
     /// The bytes of its chunk.
     data: Option<Bytes>,
     until: Duration,
 }
 
-impl Kept {
+impl CachedContent {
     fn bytes(&self) -> Option<&Bytes> {
         self.data.as_ref().or(self.content.0.inline.as_ref())
     }
@@ -50,7 +50,7 @@ impl Kept {
 /// Prefetched contents that have not been read yet.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
-    kept: HashMap<InodeId, Kept>,
+    kept: HashMap<InodeId, CachedContent>,
     bytes: u64,
     earned: u32,
     /// The files of the groups that are being fetched, and until when readers wait for each.
@@ -70,13 +70,13 @@ impl Contents {
         self.earned = self.earned.saturating_sub(data.is_none().into());
         let earlier = self.remove(attr.inode).filter(|kept| kept.is_of(&attr)).and_then(|kept| kept.data);
         if self.bytes < BYTES_MAX {
-            let kept = Kept { content, data: data.or(earlier), until: now + KEPT_FOR };
+            let kept = CachedContent { content, data: data.or(earlier), until: now + KEPT_FOR };
             self.bytes += kept.cost();
             self.kept.insert(attr.inode, kept);
         }
     }
 
-    fn remove(&mut self, inode: InodeId) -> Option<Kept> {
+    fn remove(&mut self, inode: InodeId) -> Option<CachedContent> {
         self.kept.remove(&inode).inspect(|kept| self.bytes -= kept.cost())
     }
 

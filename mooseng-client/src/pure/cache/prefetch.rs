@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mooseng_types::InodeId;
 
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 
 /// Maximum number of tracked directories.
 const DIRECTORIES_MAX: usize = 1 << 12;
@@ -137,8 +137,8 @@ impl DirPrefetch {
     /// `cache_ttl`.
     pub(crate) fn record_lookup(&mut self, dir: InodeId, exists: bool, now: Duration, cache_ttl: Duration) {
         if self.dirs.len() >= DIRECTORIES_MAX {
-            let mut sieve = Sieve::default();
-            self.dirs.retain(|_, _| sieve.keeps());
+            let mut filter = EvictionFilter::default();
+            self.dirs.retain(|_, _| filter.keeps());
         }
         let known = self.dirs.entry(dir).or_insert_with(|| Dir::new(0, now + cache_ttl, 0));
         if now >= known.until {

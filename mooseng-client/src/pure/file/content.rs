@@ -11,7 +11,7 @@ use mooseng_types::{Attributes, ChunkIndex, INLINE_MAX};
 
 use super::page_version::PageVersion;
 use crate::pure::chunk::Located;
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 
 /// Maximum number of cached chunk locations per file; covers 256 GiB.
 const LOCATED_MAX: usize = 4096;
@@ -95,7 +95,7 @@ impl Content {
     }
 
     /// Returns the number of observed changes by other clients.
-    pub(crate) fn others(&self) -> u64 {
+    pub(crate) fn foreign_changes(&self) -> u64 {
         self.others
     }
 
@@ -180,8 +180,8 @@ impl Content {
         inline: Option<Bytes>,
     ) {
         if self.located.len() >= LOCATED_MAX {
-            let mut sieve = Sieve::default();
-            self.located.retain(|_, _| sieve.keeps());
+            let mut filter = EvictionFilter::default();
+            self.located.retain(|_, _| filter.keeps());
         }
         for number in first.raw()..first.raw().saturating_add(count) {
             self.located.insert(ChunkIndex::from_raw(number), Location::Hole);

@@ -12,7 +12,7 @@ use super::write::discard;
 use super::{Event, EventTime, File, LeaseKey, LocateJob};
 use crate::ClientError;
 use crate::pure::chunk::{Located, Opened};
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 
 /// Maximum number of chunks per file whose failure history outlives their leases.
 const FAILURE_HISTORIES_MAX: usize = 64;
@@ -51,8 +51,8 @@ impl File {
         self.streams &= lease.code().is_none() || lease.pieces.are_all();
         if lease.failures.since.is_some() {
             if self.past_failures.len() >= FAILURE_HISTORIES_MAX {
-                let mut sieve = Sieve::default();
-                self.past_failures.retain(|_, _| sieve.keeps());
+                let mut filter = EvictionFilter::default();
+                self.past_failures.retain(|_, _| filter.keeps());
             }
             self.past_failures.insert(key.index, lease.failures);
         }

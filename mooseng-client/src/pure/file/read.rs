@@ -41,12 +41,15 @@ impl File {
             return ReadStep::Wait(None);
         }
         let length = length.min(self.size.saturating_sub(offset));
+
+        // Without the dirty data, a program would not read its own writes.
         let mut over = self.buffer.overlay(offset, length);
         over.extend(piece::parts_within(&self.cut_off, offset..offset + length));
         let mut plan = Plan { offset, length, base: Vec::new(), over };
         if length == 0 || piece::covers(&plan.over, offset, length) {
             return ReadStep::Ready(plan);
         }
+
         for extent in chunk_extents(offset, length) {
             match spans(self, extent, now) {
                 Ok(spans) => plan.base.extend(spans),
@@ -76,7 +79,7 @@ impl File {
 }
 
 /// Returns a range of inline content, padded with zeros.
-fn cut(content: &Bytes, offset: u64, length: u64) -> Bytes {
+fn inline_range(content: &Bytes, offset: u64, length: u64) -> Bytes {
     let have = content.len() as u64;
     let from = offset.min(have) as usize;
     let to = (offset + length).min(have) as usize;
@@ -89,8 +92,10 @@ fn cut(content: &Bytes, offset: u64, length: u64) -> Bytes {
     out.into()
 }
 
+/// Returns where the stored bytes of a range in one chunk are, or the step that finds that out.
 #[expect(clippy::result_large_err, reason = "the next step is no error, and a box would allocate")]
 fn spans(file: &mut File, extent: ChunkExtent, now: Duration) -> Result<Vec<Span>, Progress> {
+    // The masters know only committed data, so a chunk that this client is writing is read from its chain.
     if let Some(source) = source_under_lease(file, extent.index, now)? {
         let Some(patch) = file.leases.get_mut(&extent.index).and_then(|lease| lease.patch.as_mut()) else {
             return Ok(vec![Span::Copies(extent, source)]);
@@ -103,14 +108,17 @@ fn spans(file: &mut File, extent: ChunkExtent, now: Duration) -> Result<Vec<Span
         }
         return Ok(patch.spans(extent, &source));
     }
+
     if extent.index.raw() == 0
         && let Some(content) = file.inline()
     {
-        return Ok(vec![Span::Here(cut(content, extent.offset, extent.length))]);
+        return Ok(vec![Span::Here(inline_range(content, extent.offset, extent.length))]);
     }
     match file.content.located(extent.index) {
         Some(Location::Copies(located)) => Ok(patch::located_spans(extent, located)),
-        Some(Location::Inline(content)) => Ok(vec![Span::Here(cut(content, extent.offset, extent.length))]),
+        Some(Location::Inline(content)) => {
+            Ok(vec![Span::Here(inline_range(content, extent.offset, extent.length))])
+        }
         Some(Location::Hole) => Ok(vec![Span::Zeros(extent.length)]),
         None => Err(Progress::Do(Action::Locate(LocateJob::around(file, extent.index)))),
     }

@@ -8,12 +8,12 @@ use mooseng_types::lock::{Lock, LockMode, LockOwner, LockRange};
 
 use super::file::{FileLocks, Place};
 use super::{Action, CellRole, Conditions, Locks};
-use crate::common::ledger::{Record, Standing};
+use crate::common::ledger::{OwnerStatus, Record};
 use crate::common::program::Program;
 
 /// What becomes of an owner's locks on a file in a new process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum LockRecovery {
     Kept,
     /// The owner has closed the file.
     Released,
@@ -35,7 +35,8 @@ impl Locks {
     pub(crate) fn records(&self, inode: InodeId) -> Vec<Record> {
         let mut records = Vec::new();
         for (key, (_, programs)) in self.fenced.iter().filter(|(key, _)| key.0 == inode) {
-            let standing = if self.forfeited.contains(key) { Standing::Forfeited } else { Standing::Fenced };
+            let standing =
+                if self.forfeited.contains(key) { OwnerStatus::Forfeited } else { OwnerStatus::Fenced };
             records.extend(programs.iter().map(|program| Record::Owner(inode, key.1, *program, standing)));
         }
         let Some(file) = self.files.get(&inode) else { return records };
@@ -47,7 +48,7 @@ impl Locks {
             records.extend(
                 file.programs
                     .of(owner)
-                    .map(|program| Record::Owner(inode, owner, program, Standing::Holding)),
+                    .map(|program| Record::Owner(inode, owner, program, OwnerStatus::Holding)),
             );
         }
         let acquiring = file.running.iter().filter_map(|running| match running.action {
@@ -56,7 +57,7 @@ impl Locks {
         });
         let unsettled = file.surplus.iter().copied().chain(acquiring);
         records.extend(
-            unsettled.map(|owner| Record::Owner(inode, owner, Program::default(), Standing::Unsettled)),
+            unsettled.map(|owner| Record::Owner(inode, owner, Program::default(), OwnerStatus::Unsettled)),
         );
         records
     }
@@ -65,7 +66,7 @@ impl Locks {
     pub(crate) fn inherit(
         &mut self,
         records: &[Record],
-        fate: impl Fn(InodeId, LockOwner) -> Fate,
+        fate: impl Fn(InodeId, LockOwner) -> LockRecovery,
         now: Conditions,
     ) {
         for record in records {
@@ -78,7 +79,7 @@ impl Locks {
         }
         for record in records {
             if let Record::Lock(inode, lock) = *record
-                && fate(inode, lock.owner) == Fate::Kept
+                && fate(inode, lock.owner) == LockRecovery::Kept
                 && let Some(file) = self.files.get_mut(&inode)
             {
                 file.change(lock, Some(lock), &mut self.totals);
@@ -91,9 +92,15 @@ impl Locks {
         }
     }
 
-    fn inherit_owner(&mut self, key: (InodeId, LockOwner), program: Program, standing: Standing, fate: Fate) {
+    fn inherit_owner(
+        &mut self,
+        key: (InodeId, LockOwner),
+        program: Program,
+        standing: OwnerStatus,
+        fate: LockRecovery,
+    ) {
         let (inode, owner) = key;
-        let is_holding = (standing, fate) == (Standing::Holding, Fate::Kept);
+        let is_holding = (standing, fate) == (OwnerStatus::Holding, LockRecovery::Kept);
         match self.files.get_mut(&inode) {
             Some(file) if is_holding => file.programs.add(owner, program),
             Some(file) if file.place == Place::Masters => {
@@ -107,9 +114,9 @@ impl Locks {
                 }
             }
         }
-        if !is_holding && standing != Standing::Unsettled && fate != Fate::Released {
+        if !is_holding && standing != OwnerStatus::Unsettled && fate != LockRecovery::Released {
             self.fenced.entry(key).or_insert((program.process.unwrap_or(0), Vec::new())).1.push(program);
-            if standing == Standing::Forfeited {
+            if standing == OwnerStatus::Forfeited {
                 self.forfeited.insert(key);
             }
         }
@@ -144,7 +151,7 @@ mod tests {
     };
 
     /// Returns the requests of a successor after a lock call with this reply, and whether it fences the program.
-    fn succeed(reply: Option<Outcome>, fate: Fate) -> (Vec<Action>, bool) {
+    fn succeed(reply: Option<Outcome>, fate: LockRecovery) -> (Vec<Action>, bool) {
         let mut old = Locks::default();
         let mut new = Locks::default();
         let mut actions = Vec::new();
@@ -169,10 +176,10 @@ mod tests {
             Action::Release { lock: LOCK, unlock: true, was_exclusive: true },
         ];
         for reply in [Outcome::Granted, Outcome::Delegated].map(Some) {
-            assert_eq!(succeed(reply, Fate::Kept), (vec![Action::Return(vec![LOCK])], false));
-            assert_eq!(succeed(reply, Fate::Released), (released.clone(), false));
-            assert_eq!(succeed(reply, Fate::Lost), (released.clone(), true));
+            assert_eq!(succeed(reply, LockRecovery::Kept), (vec![Action::Return(vec![LOCK])], false));
+            assert_eq!(succeed(reply, LockRecovery::Released), (released.clone(), false));
+            assert_eq!(succeed(reply, LockRecovery::Lost), (released.clone(), true));
         }
-        assert_eq!(succeed(None, Fate::Kept), (released, false), "the masters may have granted it");
+        assert_eq!(succeed(None, LockRecovery::Kept), (released, false), "the masters may have granted it");
     }
 }

@@ -63,8 +63,9 @@ pub struct Retry {
     limit: Duration,
     /// The limit while the leader replies that a lease is held.
     held_limit: Duration,
-    away: Backoff,
-    held: Backoff,
+    election_backoff: Backoff,
+    lease_backoff: Backoff,
+    /// The attempts in a row that were made without a wait.
     hops: u32,
     in_doubt: bool,
     stalled: bool,
@@ -79,8 +80,8 @@ impl Retry {
             start,
             limit,
             held_limit: limit,
-            away: Backoff::election(),
-            held: Backoff::lease_held(),
+            election_backoff: Backoff::election(),
+            lease_backoff: Backoff::lease_held(),
             hops: 0,
             in_doubt: false,
             stalled: false,
@@ -115,10 +116,12 @@ impl Retry {
         now: Duration,
         random: u64,
     ) -> (Next, Option<String>) {
-        let since = now.saturating_sub(self.start);
+        let elapsed = now.saturating_sub(self.start);
+
+        // A refusal is the leader's answer, so no other master is tried.
         match error {
-            CallError::Refused(FsError::LeaseHeld) if since < self.held_limit => {
-                return (Next::Pause(self.held.next(random)), None);
+            CallError::Refused(FsError::LeaseHeld) if elapsed < self.held_limit => {
+                return (Next::Pause(self.lease_backoff.next(random)), None);
             }
             CallError::Refused(refusal) => return (Next::End((*refusal).into()), None),
             error if !error.is_retryable() && !matches!(error, CallError::Denied { .. }) => {
@@ -127,62 +130,77 @@ impl Retry {
             }
             _ => {}
         }
+
+        // Only these two errors prove that the request was not executed.
         self.in_doubt |= !matches!(error, CallError::NotLeader { .. } | CallError::Denied { .. });
-        if since >= self.limit {
-            let after_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+        if elapsed >= self.limit {
+            let after_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
             let last = error.to_string();
             return (Next::End(ClientError::GaveUp { what: self.what, after_ms, last }), None);
         }
-        self.stalled |= since >= STALL;
-        let (moved, new_leader) = follow(hint, view, error, reused, now);
+        self.stalled |= elapsed >= STALL;
+
+        let HintUpdate { may_retry_at_once, new_leader } = update_hint(hint, view, error, reused, now);
         self.hops += 1;
-        if moved && self.hops <= HOPS_MAX {
+        // During an election every master redirects, and the client would circle among them without a pause.
+        if may_retry_at_once && self.hops <= HOPS_MAX {
             return (Next::Again, new_leader);
         }
         self.hops = 0;
-        (Next::Await(self.away.next(random)), new_leader)
+        (Next::Await(self.election_backoff.next(random)), new_leader)
     }
 }
 
-/// Updates the leader hint from `error`. Returns whether to retry at once, and the leader if it is new.
-fn follow(
+/// What a failed attempt has shown about the leader.
+struct HintUpdate {
+    may_retry_at_once: bool,
+    /// The leader that a master has named, if that is news.
+    new_leader: Option<String>,
+}
+
+/// Updates the leader hint from the `error` of an attempt under `view`.
+fn update_hint(
     hint: &mut LeaderHint,
     view: &LeaderView,
     error: &CallError,
     reused: bool,
     now: Duration,
-) -> (bool, Option<String>) {
+) -> HintUpdate {
+    // The hint ignores reports about an earlier term, so callers that fail together move it only once.
     let term = view.term;
-    match error {
+    let mut new_leader = None;
+    let may_retry_at_once = match error {
         CallError::NotLeader { leader: Some(address) } => {
-            let updates = hint.hinted(term, address, now);
+            if hint.hinted(term, address, now) {
+                new_leader = Some(address.clone());
+            }
+            // The named master was not accepted, for example because it is the one that has just died.
             if hint.term() == term {
                 hint.pass(term, now);
             }
-            (true, updates.then(|| address.clone()))
+            true
         }
         CallError::NotLeader { leader: None } => {
             hint.pass(term, now);
-            (true, None)
+            true
         }
         // A connection closed while idle says nothing about the master. Its other idle connections have been dropped.
-        CallError::Transport(error) if reused && !matches!(error, TransportError::TimedOut { .. }) => {
-            (true, None)
-        }
+        CallError::Transport(error) if reused && !matches!(error, TransportError::TimedOut { .. }) => true,
         CallError::Transport(_) => {
             // The master is not silent if the connection was shut down because the leader changed.
             if hint.term() == term {
                 hint.silent(term, &view.leader, now);
             }
-            (true, None)
+            true
         }
         // A retired master may keep running, with a revoked certificate.
         _ if matches!(error, CallError::Denied { .. }) || error.is_untrusted() => {
             hint.pass(term, now);
-            (false, None)
+            false
         }
-        _ => (hint.term() != term, None),
-    }
+        _ => hint.term() != term,
+    };
+    HintUpdate { may_retry_at_once, new_leader }
 }
 
 #[cfg(test)]
@@ -202,7 +220,7 @@ mod tests {
         let mut hint = LeaderHint::new(&["a".into(), "b".into()]);
         let view = hint.now();
         let error = CallError::Unavailable { message: "a is not trusted: revoked".into() };
-        follow(&mut hint, &view, &error, false, Duration::ZERO);
+        update_hint(&mut hint, &view, &error, false, Duration::ZERO);
         assert_eq!(&*hint.now().leader, "b");
     }
 

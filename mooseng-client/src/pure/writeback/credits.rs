@@ -7,7 +7,7 @@ use std::time::Duration;
 use mooseng_types::InodeId;
 use mooseng_types::quota::{Account, Amount, ByteCount, QuotaSummary};
 
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 
 /// Unused credit is returned after this time.
 const IDLE: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ impl Credits {
     }
 
     /// Adopts a notice that was current at this time.
-    pub(crate) fn hear(&mut self, (summary, recalled): (QuotaSummary, Vec<Account>), at: Duration) {
+    pub(crate) fn apply_notice(&mut self, (summary, recalled): (QuotaSummary, Vec<Account>), at: Duration) {
         if at < self.heard_at {
             return;
         }
@@ -112,8 +112,8 @@ impl Credits {
     /// Caches an answer to a question that was asked under this summary.
     pub(crate) fn set_tree(&mut self, inode: InodeId, tree: Tree, asked_under: QuotaSummary) {
         if self.trees.len() >= CACHED_MAX {
-            let mut sieve = Sieve::default();
-            self.trees.retain(|_, _| sieve.keeps());
+            let mut filter = EvictionFilter::default();
+            self.trees.retain(|_, _| filter.keeps());
         }
         if asked_under == self.summary && asked_under.has_directories {
             self.trees.insert(inode, tree);
@@ -141,8 +141,8 @@ impl Credits {
     /// Caches an answer to a question that was asked under this summary.
     pub(crate) fn set_counts(&mut self, account: Account, counts: ByteCount, asked_under: QuotaSummary) {
         if self.counts.len() >= CACHED_MAX {
-            let mut sieve = Sieve::default();
-            self.counts.retain(|_, _| sieve.keeps());
+            let mut filter = EvictionFilter::default();
+            self.counts.retain(|_, _| filter.keeps());
         }
         if asked_under == self.summary {
             self.counts.insert(account, counts);
@@ -207,8 +207,8 @@ impl Credits {
             Some(credit) => self.update(account, |balance| balance.left = balance.left + credit),
             None => {
                 if self.unlimited.len() >= CACHED_MAX {
-                    let mut sieve = Sieve::default();
-                    self.unlimited.retain(|_| sieve.keeps());
+                    let mut filter = EvictionFilter::default();
+                    self.unlimited.retain(|_| filter.keeps());
                 }
                 self.unlimited.insert(account);
             }
@@ -274,7 +274,7 @@ mod tests {
 
     fn with_credit(bytes: u64) -> Credits {
         let mut credits = Credits::default();
-        credits.hear((SUMMARY, vec![]), NOW);
+        credits.apply_notice((SUMMARY, vec![]), NOW);
         credits.granted(USER, Some(Amount::of_bytes(bytes)), SUMMARY);
         credits
     }
@@ -306,8 +306,8 @@ mod tests {
     fn changed_quota_voids_credit_and_late_answers() {
         let mut credits = with_credit(10);
         let need = Amount::of_bytes(1);
-        credits.hear((QuotaSummary { generation: 2, ..SUMMARY }, vec![]), NOW * 3);
-        credits.hear((SUMMARY, vec![]), NOW * 2);
+        credits.apply_notice((QuotaSummary { generation: 2, ..SUMMARY }, vec![]), NOW * 3);
+        credits.apply_notice((SUMMARY, vec![]), NOW * 2);
         credits.granted(USER, None, SUMMARY);
         assert_eq!(credits.spend(vec![USER], need, NOW), Spending::Lacks(USER, need));
     }

@@ -43,7 +43,10 @@ impl<'a, T> LocalChange<'a, T> {
             rdev: node.rdev,
             target_bytes: node.target.len() as u64,
         };
+
+        // The masters have reserved the number for this client, so no other can use it.
         let inode = queue.next_inode(when.asked.at)?;
+        // The cache checks the name. Another client could take it only after a recall of the directory.
         let attr = cache.make_masked(parent, name, &new, umasked, inode, when)?;
         // The masters apply the default ACL again, to the permissions that it has yielded here.
         let node = NewNode { mode: node.mode & !0o777 | attr.mode & 0o777, ..node.clone() };

@@ -18,7 +18,7 @@ use mooseng_types::{FsError, InodeId, invariant};
 
 pub(crate) use self::contents::CONTENT_WAIT;
 use self::contents::Contents;
-use self::locks::Standing;
+use self::locks::SendStatus;
 pub use self::steps::{Entry, Goal, Needs, Step};
 use super::dirty_files::DIRTY_FILES_MAX;
 use super::op::{DelegatedOp, OpKind, OpResult, RejectedOp};
@@ -71,7 +71,7 @@ pub struct OpQueue<T> {
     is_permitted: bool,
     waiting: VecDeque<DelegatedOp>,
     /// One for each of `waiting`.
-    standings: VecDeque<Standing>,
+    send_statuses: VecDeque<SendStatus>,
     contents: Contents,
     /// The number of leading operations in the batch in flight, if there is one.
     in_flight: Option<usize>,
@@ -103,7 +103,7 @@ impl<T> OpQueue<T> {
             rejections: Rejections::default(),
             is_permitted: false,
             waiting: VecDeque::new(),
-            standings: VecDeque::new(),
+            send_statuses: VecDeque::new(),
             contents: Contents::default(),
             in_flight: None,
             due: Duration::ZERO,
@@ -156,7 +156,8 @@ impl<T> OpQueue<T> {
 
     /// Returns the number of operations in the next batch.
     fn batch_len(&self) -> usize {
-        let sendable = self.standings.iter().take_while(|standing| **standing != Standing::Dropped).count();
+        let sendable =
+            self.send_statuses.iter().take_while(|standing| **standing != SendStatus::Dropped).count();
         if !self.has_large_batches() {
             return sendable.min(BATCH_MAX);
         }
@@ -254,7 +255,7 @@ impl<T> OpQueue<T> {
 
     /// Like `changed`, for an operation of a known program.
     pub(crate) fn changed_by(&mut self, program: Program, change: DelegatedOp, now: Duration) -> bool {
-        self.standings.push_back(Standing::MadeBy(program));
+        self.send_statuses.push_back(SendStatus::MadeBy(program));
         if matches!(change.what, OpKind::Make { .. })
             && let Some((range, _)) = self.numbers.front_mut()
         {
@@ -334,7 +335,7 @@ impl<T> OpQueue<T> {
     fn end(&mut self, done: usize, now: Duration) {
         self.in_flight = None;
         self.contents.end_batch(now);
-        self.standings.drain(..done.min(self.waiting.len()));
+        self.send_statuses.drain(..done.min(self.waiting.len()));
         self.sent += self.waiting.drain(..done.min(self.waiting.len())).count() as u64;
         if done > 0 {
             self.since = now;
@@ -393,7 +394,7 @@ impl<T> OpQueue<T> {
         let refused = self.rejections.rejected(change, error, &mut self.waiting);
         self.measure();
         if refused.as_ref().is_some_and(|refused| refused.is_lost) {
-            self.standings.pop_front();
+            self.send_statuses.pop_front();
             self.sent += 1;
         }
         refused
@@ -427,9 +428,9 @@ impl<T> Validate for OpQueue<T> {
     fn validate(&self) -> Result<(), Violation> {
         let queued = self.waiting.len();
         invariant!(
-            self.standings.len() == queued,
+            self.send_statuses.len() == queued,
             "{queued} operations have {} standings",
-            self.standings.len()
+            self.send_statuses.len()
         );
         invariant!(self.in_flight.unwrap_or(0) <= queued, "an operation has left the queue before its reply");
         invariant!(self.attempted <= self.count(), "an operation is neither queued nor counted as sent");

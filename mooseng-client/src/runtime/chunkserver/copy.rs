@@ -51,7 +51,7 @@ impl ChunkClient {
         let request = request(job, at, spans);
         let socket = Arc::clone(stream.writer().socket());
         let mut wait = Wait::new(self, at, COPY_TIMEOUT);
-        let keep_waiting = || wait.goes_on(&socket);
+        let keep_waiting = || wait.may_continue(&socket);
         let result = wire::call_while(
             &self.metrics,
             &mut stream,

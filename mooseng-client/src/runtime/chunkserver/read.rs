@@ -47,11 +47,26 @@ pub(crate) struct PendingReads<'a> {
     pub(crate) may_be_newer: bool,
 }
 
+/// Who compares the data with its checksums.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verification {
+    ByClient,
+    /// The server verifies every block too.
+    AlsoByServer,
+}
+
+/// Which connection a request uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Connect {
+    IdleOrNew,
+    Anew,
+}
+
+/// A request whose reply is not complete yet.
 #[derive(Debug)]
 struct Pending {
     wanted: ReadRequest,
-    /// Whether the server verifies every block.
-    verify: bool,
+    verification: Verification,
     server_id: ServerId,
     server: Arc<ServerConnections>,
     stream: FrameStream,
@@ -138,7 +153,7 @@ impl<'a> PendingReads<'a> {
             self.may_be_newer = true;
             return local;
         }
-        self.send(source, wanted, false, true).err().map(ReadReply::Fault)
+        self.send(source, wanted, Verification::ByClient, Connect::IdleOrNew).err().map(ReadReply::Fault)
     }
 
     /// Waits for a reply, at most `wait` and [`POLL_INTERVAL`], and returns it with the server's position in the
@@ -149,29 +164,19 @@ impl<'a> PendingReads<'a> {
         wait: Option<Duration>,
     ) -> Option<(usize, ReadReply)> {
         let wait = wait.map_or(POLL_INTERVAL, |wait| wait.min(POLL_INTERVAL));
-        let (at, result) = self.receive_any(wait).or_else(|| {
-            for pending in &mut self.in_flight {
-                self.client.metrics.waiting(&mut pending.trace, Link::of(&mut pending.stream));
-            }
-            let at = self.in_flight.iter().position(|pending| self.has_timed_out(pending))?;
-            let peer = self.in_flight.get_mut(at)?.stream.reader().peer().to_owned();
-            // Read-ahead gives up sooner, which is no fault.
-            if self.timeout >= READ_TIMEOUT {
-                tracing::warn!(kind = pb::ReadChunkRequest::NAME, server = peer, "a request timed out");
-            }
-            let deadline_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
-            Some((at, Err(TransportError::TimedOut { peer, deadline_ms }.into())))
-        })?;
-        let mut pending = self.in_flight.swap_remove(at);
+        let (index, result) = self.receive_any(wait).or_else(|| self.find_timed_out())?;
+        let mut pending = self.in_flight.swap_remove(index);
         self.client.metrics.leave(pending.trace, Link::of(&mut pending.stream), Outcome::of(&result));
         let wanted = pending.wanted;
-        let placement = source.servers.get(pending.wanted.place)?;
-        let again = match result {
+        let placement = source.servers.get(wanted.place)?;
+
+        let resent = match result {
+            // The server may have closed the connection while it was idle, which says nothing about its copy.
             Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))
                 if pending.was_idle =>
             {
                 pending.server.clear_idle();
-                self.send(source, wanted, pending.verify, false)
+                self.send(source, wanted, pending.verification, Connect::Anew)
             }
             Err(error) => {
                 tracing::debug!(chunk = %source.chunk.chunk, server = %placement.server, %error, "read");
@@ -191,27 +196,43 @@ impl<'a> PendingReads<'a> {
                 self.may_be_newer |= reply.version != source.chunk.version.raw();
                 self.client.metrics.moved().received(payload.len());
                 self.client.note_transfer(placement.server, payload.len(), pending.sent_at);
-                let begins = u64::from(reply.offset);
-                let length = u64::from(reply.copy_length);
-                let chunk = source.chunk.chunk;
-                let range = (wanted.offset, wanted.length);
-                let replica = ReplicaId::new(chunk, wanted.index).unwrap_or(ReplicaId::full_copy(chunk));
-                let result = ReadReply::verified(replica, (begins, payload), &reply.checksums, length, range);
-                match &result {
-                    ReadReply::Bytes { damaged, .. } if !damaged.is_empty() && !pending.verify => {
+
+                let verified = verify(source, wanted, &reply, payload);
+                match &verified {
+                    ReadReply::Bytes { damaged, .. }
+                        if !damaged.is_empty() && pending.verification == Verification::ByClient =>
+                    {
                         tracing::warn!(
-                            %chunk, server = %placement.server, blocks = ?damaged,
+                            chunk = %source.chunk.chunk, server = %placement.server, blocks = ?damaged,
                             "checksum mismatch; retrying with server-side verification"
                         );
                         // Retry with server-side verification. That reply is final, and the server reports any damage
                         // itself.
-                        self.send(source, wanted, true, true)
+                        self.send(source, wanted, Verification::AlsoByServer, Connect::IdleOrNew)
                     }
-                    _ => return Some((wanted.place, result)),
+                    _ => return Some((wanted.place, verified)),
                 }
             }
         };
-        again.err().map(|cause| (wanted.place, ReadReply::Fault(cause)))
+        match resent {
+            Ok(()) => None,
+            Err(cause) => Some((wanted.place, ReadReply::Fault(cause))),
+        }
+    }
+
+    /// Returns the index in `in_flight` of a request whose server has been silent for too long, with its error.
+    fn find_timed_out(&mut self) -> Option<(usize, Result<Reply, CallError>)> {
+        for pending in &mut self.in_flight {
+            self.client.metrics.waiting(&mut pending.trace, Link::of(&mut pending.stream));
+        }
+        let index = self.in_flight.iter().position(|pending| self.has_timed_out(pending))?;
+        let peer = self.in_flight.get_mut(index)?.stream.reader().peer().to_owned();
+        // Read-ahead gives up sooner, which is no fault.
+        if self.timeout >= READ_TIMEOUT {
+            tracing::warn!(kind = pb::ReadChunkRequest::NAME, server = peer, "a request timed out");
+        }
+        let deadline_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
+        Some((index, Err(TransportError::TimedOut { peer, deadline_ms }.into())))
     }
 
     fn has_timed_out(&self, pending: &Pending) -> bool {
@@ -244,22 +265,23 @@ impl<'a> PendingReads<'a> {
         })
     }
 
-    /// Sends a request, reusing an idle connection if `may_be_idle`.
+    /// Sends a request without waiting for the reply.
     fn send(
         &mut self,
         source: &Source,
         wanted: ReadRequest,
-        verify: bool,
-        may_be_idle: bool,
+        verification: Verification,
+        connect: Connect,
     ) -> Result<(), ChunkCause> {
         let placement = source.servers.get(wanted.place).ok_or(ChunkCause::NoCopy)?;
-        let request = messages::read_chunk(source, wanted, verify);
+        let request = messages::read_chunk(source, wanted, verification == Verification::AlsoByServer);
         let server = self.client.server(&placement.address);
         let sent_on = |mut stream: FrameStream| {
             let id = stream.send(&request, &[], Duration::ZERO)?;
             Ok::<_, CallError>((stream, id))
         };
-        let idle = if may_be_idle { server.take_idle() } else { None };
+
+        let idle = if connect == Connect::IdleOrNew { server.take_idle() } else { None };
         let on_idle = idle.and_then(|stream| sent_on(stream).ok());
         let was_idle = on_idle.is_some();
         let link = Link::to(&placement.address);
@@ -273,6 +295,7 @@ impl<'a> PendingReads<'a> {
                 self.client.dial_while(placement, timeout, keep_waiting).and_then(sent_on)
             }
         };
+
         let (mut stream, request) = match sent {
             Ok(sent) => sent,
             Err(error) => {
@@ -287,7 +310,7 @@ impl<'a> PendingReads<'a> {
         trace.sent(request, Link::of(&mut stream));
         self.in_flight.push(Pending {
             wanted,
-            verify,
+            verification,
             server_id: placement.server,
             server,
             stream,
@@ -303,6 +326,15 @@ impl<'a> PendingReads<'a> {
         });
         Ok(())
     }
+}
+
+/// Compares a payload with its checksums. No data from a chunkserver is used before this.
+fn verify(source: &Source, wanted: ReadRequest, reply: &pb::ReadChunkReply, payload: Bytes) -> ReadReply {
+    let chunk = source.chunk.chunk;
+    let replica = ReplicaId::new(chunk, wanted.index).unwrap_or(ReplicaId::full_copy(chunk));
+    let payload = (u64::from(reply.offset), payload);
+    let range = (wanted.offset, wanted.length);
+    ReadReply::verified(replica, payload, &reply.checksums, u64::from(reply.copy_length), range)
 }
 
 impl Drop for PendingReads<'_> {

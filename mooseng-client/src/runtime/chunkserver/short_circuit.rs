@@ -19,7 +19,7 @@ use mooseng_protocol::pb;
 use mooseng_types::{BLOCK_SIZE, ReplicaId, ServerId};
 use parking_lot::Mutex;
 
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 use crate::pure::file::{ReadReply, ReadRequest, Source};
 
 /// How long a short-circuit descriptor is valid.
@@ -181,8 +181,8 @@ impl LocalCopies {
             copies
                 .retain(|_, copy| copy.descriptor.as_ref().is_some_and(|descriptor| now < descriptor.until));
             if copies.len() >= COPIES_MAX {
-                let mut sieve = Sieve::default();
-                copies.retain(|_, _| sieve.keeps());
+                let mut filter = EvictionFilter::default();
+                copies.retain(|_, _| filter.keeps());
             }
         }
         let copy = copies.entry(key).or_default();

@@ -33,7 +33,7 @@ impl<'a> Wait<'a> {
     }
 
     /// Whether to keep waiting on `socket`: the client is working, and the server is alive and not overdue.
-    pub(super) fn goes_on(&mut self, socket: &Socket) -> bool {
+    pub(super) fn may_continue(&mut self, socket: &Socket) -> bool {
         if self.client.identity.failure.has_occurred() {
             return false;
         }

@@ -61,27 +61,48 @@ impl Limits {
     }
 }
 
+/// The result of a request, after all its attempts.
+#[derive(Debug)]
+pub(super) struct CallOutcome<T> {
+    pub(super) result: Result<T>,
+    /// An attempt without a reply may have been applied.
+    pub(super) is_in_doubt: bool,
+}
+
+impl<T> CallOutcome<T> {
+    pub(super) fn failed(error: ClientError, is_in_doubt: bool) -> Self {
+        Self { result: Err(error), is_in_doubt }
+    }
+
+    /// The failure of a request that is not in doubt.
+    pub(super) fn without_effect(error: ClientError) -> Self {
+        Self { result: Err(error), is_in_doubt: false }
+    }
+}
+
 impl MasterClient {
-    /// Retries until a reply arrives or the limit passes. Also returns whether an attempt without a reply may have been
-    /// applied.
+    /// Retries until a reply arrives or a limit passes.
     pub(super) fn attempts<R: Rpc>(
         &self,
-        limit: Limits,
+        limits: Limits,
         what: &'static str,
         make: impl Fn() -> R,
-    ) -> (Result<R::Reply>, bool) {
+    ) -> CallOutcome<R::Reply> {
         // The client polls with these whatever its programs do, so they could use up a small limit by themselves.
         if ![pb::GetExportRequest::KIND, pb::ServeS3Request::KIND].contains(&R::KIND) {
             self.throttle().charge(Resource::Requests, 1);
         }
         let start = self.clock.monotonic();
         self.pending_since.lock().push(start);
-        let result = self.attempts_since(start, limit, what, make);
+
+        let retry = Retry::new(what, start, limits.total).with_held_limit(limits.lease_held);
+        let outcome = LeaderCall { masters: self, what, limits, start, retry, lacks_reply: false }.run(make);
+
         let mut pending_since = self.pending_since.lock();
-        if let Some(at) = pending_since.iter().position(|since| *since == start) {
-            pending_since.swap_remove(at);
+        if let Some(position) = pending_since.iter().position(|since| *since == start) {
+            pending_since.swap_remove(position);
         }
-        result
+        outcome
     }
 
     /// Charges for the further changes of a batch, as the leader counts them.
@@ -95,147 +116,6 @@ impl MasterClient {
         oldest.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
     }
 
-    fn attempts_since<R: Rpc>(
-        &self,
-        start: Duration,
-        limit: Limits,
-        what: &'static str,
-        make: impl Fn() -> R,
-    ) -> (Result<R::Reply>, bool) {
-        let mut retry = Retry::new(what, start, limit.total).with_held_limit(limit.lease_held);
-        let mut lacks_reply = false;
-        loop {
-            if let Err(error) = self.failure().check().and_then(|()| self.cell().check()) {
-                return (Err(error), false);
-            }
-            let view = self.watch.view();
-            let (outcome, reused) = self.attempt(&view, &make(), &mut lacks_reply);
-            let now = self.clock.monotonic();
-            let error = match outcome {
-                Ok(reply) => {
-                    self.credentials().lockout.admitted();
-                    if retry.has_stalled() {
-                        let stall_ms = now.saturating_sub(start).as_millis() as u64;
-                        tracing::info!(what, stall_ms, "the masters respond again");
-                    }
-                    return (Ok(reply), retry.is_in_doubt());
-                }
-                // The caller has run out of time, which says nothing about the leader.
-                Err(CallError::Transport(_)) if interrupt::is_overdue() => {
-                    return (Err(ClientError::Interrupted), lacks_reply);
-                }
-                Err(CallError::Refused(held @ FsError::LeaseHeld))
-                    if !retry.is_in_doubt() && now.saturating_sub(start) >= limit.renumber_after =>
-                {
-                    return (Err(held.into()), false);
-                }
-                // Another master may know better, so the next one is tried.
-                Err(error @ CallError::Denied { .. }) => {
-                    self.credentials().refused(now, &error.to_string());
-                    if !limit.outlasts_lockout
-                        && !interrupt::is_masked()
-                        && let Err(denied) = self.credentials().lockout.check()
-                    {
-                        return (Err(denied), lacks_reply);
-                    }
-                    error
-                }
-                Err(error) => error,
-            };
-            let had_stalled = retry.has_stalled();
-            let next = self.watch.failed(&mut retry, &view, &error, reused, now, self.entropy.next_u64());
-            if retry.has_stalled() && !had_stalled {
-                tracing::warn!(what, %error, cell = self.cell().id.raw(), "waiting for the masters");
-            }
-            let is_closed = self.is_closing.load(Ordering::Acquire) && now >= start + CLOSING_TIMEOUT;
-            let stop = if is_closed { Err(ClientError::Closed) } else { self.check_wait() };
-            match next {
-                Next::End(error) => return (Err(error), retry.is_in_doubt()),
-                _ if let Err(error) = stop => return (Err(error), lacks_reply),
-                Next::Again => {}
-                Next::Pause(time) => self.clock.sleep(time),
-                Next::Await(time) => self.watch.wait(view.news, time),
-            }
-        }
-    }
-
-    /// Makes one attempt on one connection. Also returns whether the connection was reused. Sets `lacks_reply` if the
-    /// request was sent and got no reply.
-    fn attempt<R: Rpc>(
-        &self,
-        view: &LeaderView,
-        request: &R,
-        lacks_reply: &mut bool,
-    ) -> (std::result::Result<R::Reply, CallError>, bool) {
-        let begun = (self.clock.monotonic(), self.watch.probe_replies());
-        let connected = loop {
-            let keep_waiting = || self.may_wait(view.term, begun, TRY_ALONE_MAX);
-            let observe = || (self.now(), self.watch.connections_to(&view.leader));
-            match self.pool.acquire(&view.leader, Bounds::of(self.timers()), observe, keep_waiting) {
-                Ok(Acquired::Rested(connection)) if wire::is_closed(&connection.stream) => {}
-                Ok(Acquired::Idle(connection) | Acquired::Rested(connection)) => {
-                    break Ok((connection, true));
-                }
-                Ok(Acquired::Dial(slot)) => {
-                    break self.dial(slot, view, begun.1).map(|connection| (connection, false));
-                }
-                Err(error) => break Err(error),
-            }
-        };
-        let (mut connection, reused) = match connected {
-            Ok(connected) => connected,
-            Err(error) => return (Err(error), false),
-        };
-        let stream = &mut connection.stream;
-        let socket = Arc::clone(stream.writer().socket());
-        let mut progress = Progress::default();
-        let mut since = begun;
-        let keep_waiting = || {
-            // A batch with inline data may need longer than the timeout to cross a slow link.
-            let now = self.now();
-            if progress.observe(socket.traffic(), now) {
-                since.0 = now;
-            }
-            self.may_wait(view.term, since, TRY_MAX)
-        };
-        let outcome =
-            wire::call_inspecting(&self.metrics, stream, request, SLICE, keep_waiting, |body| self.saw(body));
-        match &outcome {
-            Err(CallError::Transport(_)) => {
-                *lacks_reply = true;
-                if self.now() >= since.0 + TRY_MAX {
-                    tracing::warn!(kind = R::NAME, server = &*view.leader, "a request timed out");
-                }
-                // If one idle connection was closed, the others to that master probably were too.
-                if reused {
-                    self.pool.retain(|address| *address != *connection.address);
-                }
-            }
-            _ => self.put_idle(connection),
-        }
-        (outcome, reused)
-    }
-
-    /// Whether a caller may keep waiting; `begun` holds its start time and the reply count at that time. Also probes
-    /// the other masters.
-    fn may_wait(&self, term: u64, begun: (Duration, u64), longest: Duration) -> bool {
-        let now = self.clock.monotonic();
-        let waited = now.saturating_sub(begun.0);
-        if waited >= longest
-            || interrupt::is_overdue()
-            || self.watch.term() != term
-            || self.cell().check().is_err()
-            || self.failure().has_occurred()
-        {
-            return false;
-        }
-        let timers = self.timers();
-        if !timers.is_wan() || waited >= timers.poll_masters_after() {
-            self.watch.probe_others(self.session().id, term, now, waited);
-        }
-        waited < TRY_ALONE_MAX || self.watch.masters().len() == 1 || self.watch.probe_replies() != begun.1
-    }
-
     /// Connects to the leader. `probe_replies` is their count when the attempt began.
     fn dial(
         &self,
@@ -243,10 +123,10 @@ impl MasterClient {
         view: &LeaderView,
         probe_replies: u64,
     ) -> std::result::Result<Connection, CallError> {
-        let begun = (self.clock.monotonic(), probe_replies);
+        let wait = ReplyWait { term: view.term, since: self.clock.monotonic(), probe_replies };
         let caller = self.identity.caller_of_masters(0, self.watch.epoch());
         let timeout = self.connect_timeout();
-        let keep_waiting = || self.may_wait(view.term, begun, timeout);
+        let keep_waiting = || wait.may_continue(self, timeout);
         let dialed = self
             .metrics
             .pass::<pb::Hello, _>(&view.leader, || dial::dial(&view.leader, &caller, SLICE, keep_waiting));
@@ -254,15 +134,17 @@ impl MasterClient {
             slot.refused(&view.leader, self.now() + self.jittered(REFUSED_PAUSE));
         }
         let (stream, reply) = dialed?;
+
+        // The group was force-recovered without this master, so its state is outdated.
         if !self.watch.is_current(reply.epoch) {
             return Err(CallError::NotLeader { leader: None });
         }
-        let named = Some(reply.leader_address).filter(|address| !address.is_empty());
+
         let connection = self.watch.adopt(&view.leader, stream);
-        if named.is_some() {
+        if !reply.leader_address.is_empty() {
             // The master would redirect the request. During an election it is asked again soon, without a handshake.
             self.put_idle(connection);
-            return Err(CallError::NotLeader { leader: named });
+            return Err(CallError::NotLeader { leader: Some(reply.leader_address) });
         }
         Ok(connection)
     }
@@ -293,5 +175,200 @@ impl MasterClient {
 
     fn put_idle(&self, connection: Connection) {
         self.pool.put(Arc::clone(&connection.address), connection);
+    }
+}
+
+/// One request on its way to whichever master leads.
+struct LeaderCall<'a> {
+    masters: &'a MasterClient,
+    what: &'static str,
+    limits: Limits,
+    start: Duration,
+    retry: Retry,
+    /// An attempt was sent and got no reply.
+    lacks_reply: bool,
+}
+
+/// The result of one attempt.
+struct Attempt<T> {
+    reply: std::result::Result<T, CallError>,
+    /// It used a connection from the pool, which the master may have closed long ago.
+    is_reused: bool,
+}
+
+impl LeaderCall<'_> {
+    fn run<R: Rpc>(mut self, make: impl Fn() -> R) -> CallOutcome<R::Reply> {
+        let masters = self.masters;
+        loop {
+            if let Err(error) = masters.failure().check().and_then(|()| masters.cell().check()) {
+                return CallOutcome::without_effect(error);
+            }
+
+            let view = masters.watch.view();
+            let attempt = self.attempt(&view, &make());
+            let now = masters.now();
+            let error = match attempt.reply {
+                Ok(reply) => return self.succeeded(reply, now),
+                Err(error) => error,
+            };
+            if let Some(outcome) = self.ends_at_once(&error, now) {
+                return outcome;
+            }
+
+            // This updates the leader hint, so the next attempt may go to another master.
+            let had_stalled = self.retry.has_stalled();
+            let random = masters.entropy.next_u64();
+            let next = masters.watch.failed(&mut self.retry, &view, &error, attempt.is_reused, now, random);
+            if self.retry.has_stalled() && !had_stalled {
+                tracing::warn!(what = self.what, %error, cell = masters.cell().id.raw(), "waiting for the masters");
+            }
+
+            let is_closed = masters.is_closing.load(Ordering::Acquire) && now >= self.start + CLOSING_TIMEOUT;
+            let may_retry = if is_closed { Err(ClientError::Closed) } else { masters.check_wait() };
+            match next {
+                Next::End(error) => return CallOutcome::failed(error, self.retry.is_in_doubt()),
+                _ if let Err(error) = may_retry => return CallOutcome::failed(error, self.lacks_reply),
+                Next::Again => {}
+                Next::Pause(time) => masters.clock.sleep(time),
+                // The announcement of a new leader ends this wait early.
+                Next::Await(time) => masters.watch.wait(view.news, time),
+            }
+        }
+    }
+
+    fn succeeded<T>(&self, reply: T, now: Duration) -> CallOutcome<T> {
+        self.masters.credentials().lockout.admitted();
+        if self.retry.has_stalled() {
+            let stall_ms = now.saturating_sub(self.start).as_millis() as u64;
+            tracing::info!(what = self.what, stall_ms, "the masters respond again");
+        }
+        CallOutcome { result: Ok(reply), is_in_doubt: self.retry.is_in_doubt() }
+    }
+
+    /// Returns the outcome if this error ends the call without a change of the leader hint.
+    fn ends_at_once<T>(&self, error: &CallError, now: Duration) -> Option<CallOutcome<T>> {
+        match error {
+            // The caller has run out of time, which says nothing about the leader.
+            CallError::Transport(_) if interrupt::is_overdue() => {
+                Some(CallOutcome::failed(ClientError::Interrupted, self.lacks_reply))
+            }
+            // A number that stayed in flight would keep the masters from discarding the replies to later ones.
+            CallError::Refused(FsError::LeaseHeld)
+                if !self.retry.is_in_doubt()
+                    && now.saturating_sub(self.start) >= self.limits.renumber_after =>
+            {
+                Some(CallOutcome::without_effect(FsError::LeaseHeld.into()))
+            }
+            CallError::Denied { .. } => {
+                let credentials = self.masters.credentials();
+                credentials.refused(now, &error.to_string());
+                if !self.limits.outlasts_lockout
+                    && !interrupt::is_masked()
+                    && let Err(denied) = credentials.lockout.check()
+                {
+                    return Some(CallOutcome::failed(denied, self.lacks_reply));
+                }
+                // Another master may know better, so the next one is tried.
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// Makes one attempt on one connection.
+    fn attempt<R: Rpc>(&mut self, view: &LeaderView, request: &R) -> Attempt<R::Reply> {
+        let masters = self.masters;
+        let mut wait =
+            ReplyWait { term: view.term, since: masters.now(), probe_replies: masters.watch.probe_replies() };
+        let (mut connection, is_reused) = match self.connect(view, wait) {
+            Ok(connected) => connected,
+            Err(error) => return Attempt { reply: Err(error), is_reused: false },
+        };
+
+        let stream = &mut connection.stream;
+        let socket = Arc::clone(stream.writer().socket());
+        let mut progress = Progress::default();
+        let keep_waiting = || {
+            // A batch with inline data may need longer than the timeout to cross a slow link.
+            let now = masters.now();
+            if progress.observe(socket.traffic(), now) {
+                wait.since = now;
+            }
+            wait.may_continue(masters, TRY_MAX)
+        };
+        let reply = wire::call_inspecting(&masters.metrics, stream, request, SLICE, keep_waiting, |body| {
+            masters.note_log_position(body)
+        });
+
+        if matches!(reply, Err(CallError::Transport(_))) {
+            self.lacks_reply = true;
+            if masters.now() >= wait.since + TRY_MAX {
+                tracing::warn!(kind = R::NAME, server = &*view.leader, "a request timed out");
+            }
+            // If one idle connection was closed, the others to that master probably were too.
+            if is_reused {
+                masters.pool.retain(|address| *address != *connection.address);
+            }
+        } else {
+            masters.put_idle(connection);
+        }
+        Attempt { reply, is_reused }
+    }
+
+    /// Returns a connection to the presumed leader, and whether it comes from the pool.
+    fn connect(
+        &self,
+        view: &LeaderView,
+        wait: ReplyWait,
+    ) -> std::result::Result<(Connection, bool), CallError> {
+        let masters = self.masters;
+        let keep_waiting = || wait.may_continue(masters, TRY_ALONE_MAX);
+        let observe = || (masters.now(), masters.watch.connections_to(&view.leader));
+        loop {
+            match masters.pool.acquire(&view.leader, Bounds::of(masters.timers()), observe, keep_waiting)? {
+                // A request sent on a closed connection would count as in doubt.
+                Acquired::LongIdle(connection) if wire::is_closed(&connection.stream) => {}
+                Acquired::Idle(connection) | Acquired::LongIdle(connection) => return Ok((connection, true)),
+                Acquired::Dial(slot) => return Ok((masters.dial(slot, view, wait.probe_replies)?, false)),
+            }
+        }
+    }
+}
+
+/// A caller's wait for the presumed leader.
+#[derive(Clone, Copy)]
+struct ReplyWait {
+    /// The term of the leader hint when the attempt began.
+    term: u64,
+    /// When the wait began, or data last moved.
+    since: Duration,
+    /// How many probes the other masters had answered when the attempt began.
+    probe_replies: u64,
+}
+
+impl ReplyWait {
+    /// Whether the caller may keep waiting. Also probes the other masters.
+    fn may_continue(self, masters: &MasterClient, timeout: Duration) -> bool {
+        let now = masters.now();
+        let waited = now.saturating_sub(self.since);
+        if waited >= timeout
+            || interrupt::is_overdue()
+            || masters.watch.term() != self.term
+            || masters.cell().check().is_err()
+            || masters.failure().has_occurred()
+        {
+            return false;
+        }
+
+        // A frozen leader closes no connection. Without probes, a missed announcement would cost the whole timeout.
+        let timers = masters.timers();
+        if !timers.is_wan() || waited >= timers.poll_masters_after() {
+            masters.watch.probe_others(masters.session().id, self.term, now, waited);
+        }
+
+        // If no other master answers probes, only an attempt there can find a new leader.
+        waited < TRY_ALONE_MAX
+            || masters.watch.masters().len() == 1
+            || masters.watch.probe_replies() != self.probe_replies
     }
 }

@@ -80,7 +80,7 @@ impl OpSender<'_> {
     pub(crate) fn reach(&self, goal: Goal) -> Result<()> {
         loop {
             self.masters.failure().check()?;
-            let since = self.masters.revocations.fences();
+            let fences_before = self.masters.revocations.fences();
             match self.masters.op_queue.next_step(goal, || self.masters.check_wait())? {
                 (Step::Done, _) => {
                     debug_assert!(
@@ -89,20 +89,20 @@ impl OpSender<'_> {
                     );
                     return Ok(());
                 }
-                (step, begun) => self.take_step(step, begun, since)?,
+                (step, begun) => self.take_step(step, begun, fences_before)?,
             }
         }
     }
 
     /// The body of the thread that flushes delegated operations when they are due. Runs while the client exists.
     pub(crate) fn run_op_flusher(&self, is_alive: impl Fn() -> bool) {
-        while let Some((task, since)) =
+        while let Some((task, fences_before)) =
             self.masters.op_queue.next_task(&is_alive, || self.masters.revocations.fences())
         {
             let done = match task {
                 Task::Reserve => self.reserve_inodes(),
                 Task::Flush => self.masters.flush_ops(),
-                Task::Step(step, begun) => self.take_step(step, begun, since),
+                Task::Step(step, begun) => self.take_step(step, begun, fences_before),
             };
             if let Err(error) = done {
                 tracing::warn!(%error, "failed to flush delegated operations or reserve inode numbers; retrying");
@@ -119,11 +119,13 @@ impl OpSender<'_> {
         Ok(())
     }
 
-    /// Takes a step that was chosen after `since` fences.
-    fn take_step(&self, step: Step, begun: RequestStamp, since: u64) -> Result<()> {
+    /// Takes a step that was chosen when the client had seen `fences_before` fences.
+    fn take_step(&self, step: Step, begun: RequestStamp, fences_before: u64) -> Result<()> {
         let host = self.masters.op_queue.host();
         match (step, host) {
-            (Step::Send(entries), host) => return self.flush_batch(entries, host.as_deref(), begun, since),
+            (Step::Send(entries), host) => {
+                return self.flush_batch(entries, host.as_deref(), begun, fences_before);
+            }
             (Step::Store(inodes), Some(host)) => host.store(inodes),
             (Step::FallBack(inodes), Some(host)) => host.fall_back(inodes),
             // The client was dropped without being closed, and its files with it.
@@ -133,58 +135,83 @@ impl OpSender<'_> {
         Ok(())
     }
 
+    /// Sends one batch, and reports the result to the queue and the files.
     fn flush_batch(
         &self,
         entries: Vec<Entry>,
         host: Option<&dyn ContentHost>,
         begun: RequestStamp,
-        since: u64,
+        fences_before: u64,
     ) -> Result<()> {
-        let end = |file, outcome| host.map(|host| host.end(file, outcome, begun));
+        let queue = &self.masters.op_queue;
+        let end_content = |file, outcome| {
+            if let Some(host) = host {
+                host.end(file, outcome, begun);
+            }
+        };
+
         let mut batch = Vec::with_capacity(entries.len());
-        let mut is_whole = true;
+        let mut is_complete = true;
         for entry in entries {
             match entry {
                 Entry::Op(op) => batch.push(Item::Op(op)),
                 Entry::Content(inode) => {
-                    let mut file = self.masters.op_queue.take_ready(inode);
-                    let is_valid = host.zip(file.as_mut()).is_some_and(|(host, file)| host.refresh(file));
-                    is_whole &= is_valid;
-                    match file {
-                        Some(file) if is_valid => batch.push(Item::Content(Box::new(file))),
-                        Some(file) => drop(end(file, SmallOutcome::Failed(FsError::LocksRevoked.into()))),
-                        None => self.masters.op_queue.report(|queue, now| queue.lost(inode, now)),
+                    let Some(mut file) = queue.take_ready(inode) else {
+                        is_complete = false;
+                        queue.report(|queue, now| queue.lost(inode, now));
+                        continue;
+                    };
+                    if host.is_some_and(|host| host.refresh(&mut file)) {
+                        batch.push(Item::Content(Box::new(file)));
+                    } else {
+                        is_complete = false;
+                        end_content(file, SmallOutcome::Failed(FsError::LocksRevoked.into()));
                     }
                 }
             }
         }
-        let send = || Revocations::scope_since(Subject::Batch, since, || self.send_batch(&batch));
-        // A batch that is sent again under a new number could conflict with itself.
-        let answers = match is_whole.then(|| batch::answers(interrupt::masked(send))) {
-            Some(Ok(answers)) => answers,
-            Some(Err(error))
-                if !error.is(FsError::LocksRevoked) || self.masters.revocations.fences() == since =>
+        // Later operations may depend on the missing content, as a rename that replaces another file does.
+        if !is_complete {
+            self.requeue(batch);
+            return Ok(());
+        }
+
+        // No interrupt ends the call, because a batch that is sent again under a new number could conflict with itself.
+        let send = || Revocations::scope_since(Subject::Batch, fences_before, || self.send_batch(&batch));
+        let answers = match batch::answers(interrupt::masked(send)) {
+            Ok(answers) => answers,
+            Err(error)
+                if error.is(FsError::LocksRevoked) && self.masters.revocations.fences() != fences_before =>
             {
-                for file in batch.into_iter().filter_map(Item::into_content) {
-                    end(file, SmallOutcome::Failed(error.clone()));
-                }
-                self.masters.op_queue.failed();
-                return Err(error);
-            }
-            // The queue drops what is fenced, and chooses the batch again.
-            Some(Err(_)) | None => {
-                self.masters.op_queue.put_back(batch.into_iter().filter_map(Item::into_content));
-                self.masters.op_queue.failed();
+                self.requeue(batch);
                 return Ok(());
             }
+            Err(error) => {
+                for file in batch.into_iter().filter_map(Item::into_content) {
+                    end_content(file, SmallOutcome::Failed(error.clone()));
+                }
+                queue.failed();
+                return Err(error);
+            }
         };
+
+        // The masters stop at the first refusal, so the rest of the batch stays queued.
         let (results, unanswered) = batch::distribute(batch, answers, |file, result| {
-            let result = result.map(|attr| self.masters.op_queue.amended(attr));
-            end(file, result.map_or_else(SmallOutcome::Failed, SmallOutcome::Saved));
+            let outcome = match result {
+                Ok(attr) => SmallOutcome::Saved(queue.amended(attr)),
+                Err(error) => SmallOutcome::Failed(error),
+            };
+            end_content(file, outcome);
         });
-        self.masters.op_queue.put_back(unanswered.into_iter());
-        self.masters.op_queue.on_reply(&results, begun);
+        queue.put_back(unanswered.into_iter());
+        queue.on_reply(&results, begun);
         Ok(())
+    }
+
+    /// Returns a batch that was not applied. The queue drops what is fenced, and chooses the batch again.
+    fn requeue(&self, batch: Vec<Item<HeldSlot>>) {
+        self.masters.op_queue.put_back(batch.into_iter().filter_map(Item::into_content));
+        self.masters.op_queue.failed();
     }
 
     fn send_batch(&self, batch: &[Item<HeldSlot>]) -> Result<pb::BatchReply> {

@@ -7,7 +7,8 @@ use mooseng_protocol::pb::batch_change::Change;
 use mooseng_protocol::{pb, schema};
 use mooseng_types::{Attributes, ChunkIndex, InodeId, SetAttr, TimeNs};
 
-use super::{Limits, MasterClient};
+use super::MasterClient;
+use super::attempts::Limits;
 use crate::Result;
 use crate::pure::chunk::{Granted, Located, Opened};
 use crate::pure::file::{ChainReport, CommitJob, DataMap, GrantParams, InlineJob, LocateJob};

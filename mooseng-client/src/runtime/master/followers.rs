@@ -48,7 +48,7 @@ impl MasterClient {
     }
 
     /// Records a new control connection, whose handshake took `latency`.
-    pub(crate) fn reached(&self, address: &str, hello: &pb::HelloReply, latency: Duration) {
+    pub(crate) fn note_connected(&self, address: &str, hello: &pb::HelloReply, latency: Duration) {
         if self.has_weak_level() && hello.level_highest >= FormatVersion::REGIONS.raw().into() {
             let is_own_region = !hello.region.is_empty() && hello.region == self.identity.region;
             self.router.lock().reached(address, is_own_region, latency);
@@ -56,7 +56,7 @@ impl MasterClient {
     }
 
     /// Records the log position at the end of a leader's reply.
-    pub(super) fn saw(&self, body: Bytes) {
+    pub(super) fn note_log_position(&self, body: Bytes) {
         if self.has_weak_level() {
             self.router.lock().saw(pb::ReplyIndex::decode(body).unwrap_or_default());
         }

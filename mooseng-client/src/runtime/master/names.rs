@@ -106,12 +106,14 @@ impl NamespaceRequests<'_> {
         open: Option<u64>,
         umasked: u16,
     ) -> Result<(AttrReply<Attributes>, Option<PostOpAttrs<Attributes>>)> {
-        let request = create(parent, name, node, open, self.masters.op_queue.is_on());
+        let wants_delegation = self.masters.op_queue.is_on();
+        let request = create(parent, name, node, open, wants_delegation);
         let request = pb::CreateRequest { umasked: umasked.into(), ..request };
-        let create = || {
+        let send = || {
             self.masters.mutate("create", |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() })
         };
-        let reply = MasterClient::passing(Needs::Object(parent), create)?;
+        let reply = MasterClient::passing(Needs::Object(parent), send)?;
+
         if reply.delegated {
             self.masters.supports_deferred.store(true, Ordering::Relaxed);
         }

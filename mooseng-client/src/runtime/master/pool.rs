@@ -72,7 +72,7 @@ struct Pooled<C> {
 pub(super) enum Acquired<'a, C> {
     Idle(C),
     /// A connection that has been idle for a while, so the master may have closed it.
-    Rested(C),
+    LongIdle(C),
     Dial(Slot<'a, C>),
 }
 
@@ -118,7 +118,7 @@ impl<C> Pool<C> {
             if let Some(at) = state.idle.iter().rposition(|idle| *idle.address == *address) {
                 let Pooled { connection, idle_since, .. } = state.idle.remove(at);
                 return Ok(if idle_since.is_some() {
-                    Acquired::Rested(connection)
+                    Acquired::LongIdle(connection)
                 } else {
                     Acquired::Idle(connection)
                 });
@@ -291,7 +291,7 @@ mod tests {
         }
         for second in 0..=TIMEOUT.as_secs() {
             assert_eq!(idle().len(), 10);
-            assert!(matches!(acquire(&pool, 9, || false), Ok(Acquired::Idle(9) | Acquired::Rested(9))));
+            assert!(matches!(acquire(&pool, 9, || false), Ok(Acquired::Idle(9) | Acquired::LongIdle(9))));
             pool.put("m".into(), 9);
             pool.expire(Duration::from_secs(second), TIMEOUT, "m", 0);
         }

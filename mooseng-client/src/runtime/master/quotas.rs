@@ -36,7 +36,7 @@ impl MasterClient {
         let clock = Arc::clone(&self.clock);
         move |body| {
             if let Ok(notice) = pb::QuotaNotice::decode(body) {
-                credits.lock().hear(notice.parse(), clock.unsuspended());
+                credits.lock().apply_notice(notice.parse(), clock.unsuspended());
             }
         }
     }

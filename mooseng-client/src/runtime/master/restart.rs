@@ -3,9 +3,10 @@
 use mooseng_protocol::pb;
 use mooseng_types::FsError;
 
-use super::{Kind, MasterClient};
+use super::MasterClient;
 use crate::common::ledger::{Ledger, Record, Risks};
 use crate::pure::cache::MetaCache;
+use crate::pure::rpc::Kind;
 use crate::{ClientError, Result};
 
 fn is_unsupported(error: &ClientError) -> bool {

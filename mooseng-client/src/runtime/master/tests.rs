@@ -9,11 +9,14 @@ use mooseng_env::stoppable_clock::StoppableClock;
 use mooseng_env::{SystemEntropy, nonce};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, Mux, Socket};
 
+use super::attempts::CallOutcome;
 use super::*;
 use crate::common::config::ClientConfig;
+use crate::pure::rpc::Kind;
 use crate::runtime::meta_cache::SharedCache;
 
 const CLUSTER_KEY: [u8; 32] = [7; 32];
@@ -233,7 +236,7 @@ fn connection_closed_while_idle_leaves_no_request_in_doubt() {
     client.close_idle_connections(client.now());
     a.shared.open.lock().drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
     // Without time for a retry, the first attempt must succeed.
-    let (reply, is_in_doubt) =
+    let CallOutcome { result: reply, is_in_doubt } =
         client.attempts(Duration::ZERO.into(), "query", pb::ResumeSessionRequest::default);
     assert_eq!((reply.unwrap().timeout_ms, is_in_doubt), (5, false));
 }
@@ -247,7 +250,10 @@ fn follower_that_names_a_dead_leader_is_asked_again_without_a_handshake() {
     responded.try_iter().for_each(drop);
     for _ in 0..10 {
         assert!(
-            client.attempts(Duration::ZERO.into(), "query", pb::ResumeSessionRequest::default).0.is_err()
+            client
+                .attempts(Duration::ZERO.into(), "query", pb::ResumeSessionRequest::default)
+                .result
+                .is_err()
         );
     }
     assert_eq!(responded.try_iter().filter(|kind| *kind == pb::Hello::KIND).count(), 1);

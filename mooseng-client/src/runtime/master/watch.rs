@@ -19,13 +19,14 @@ use parking_lot::{Condvar, Mutex};
 use crate::pure::rpc::{LeaderHint, LeaderView, Next, Retry, Timers};
 use crate::runtime::metrics::RpcMetrics;
 
-/// Minimum interval between probe rounds, however many callers wait. It grows with a caller's wait up to the second
-/// value, because every client of a slow leader probes.
-const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_millis(40), Duration::from_millis(250));
+/// Minimum interval between probe rounds, however many callers wait. It grows with a caller's wait up to the
+/// maximum, because every client of a slow leader probes.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(40);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The leader hint, its waiters, and the connections for probes.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct LeaderWatch {
     hint: Mutex<LeaderHint>,
     updates: Condvar,
     /// Connections that are in use or idle, by number.
@@ -57,7 +58,7 @@ pub(super) struct Connection {
     pub(super) stream: FrameStream,
     pub(super) address: Arc<str>,
     number: u64,
-    watch: Arc<Watch>,
+    watch: Arc<LeaderWatch>,
 }
 
 impl Drop for Connection {
@@ -66,7 +67,7 @@ impl Drop for Connection {
     }
 }
 
-impl Watch {
+impl LeaderWatch {
     pub(super) fn new(masters: &[String], metrics: Arc<RpcMetrics>) -> Arc<Self> {
         Arc::new(Self {
             hint: Mutex::new(LeaderHint::new(masters)),
@@ -128,24 +129,30 @@ impl Watch {
 
     /// Records that `address` claims to be the leader.
     pub(crate) fn claimed(&self, address: &str) {
-        let new = self.hint.lock().claimed(address);
-        self.notify_waiters(new, address);
+        let is_new = self.hint.lock().claimed(address);
+        if is_new {
+            self.notify_waiters(address);
+        }
     }
 
     /// Records that `address` replied as leader to a request sent under `term`. A late reply does not override newer
     /// information.
     pub(crate) fn claimed_under(&self, term: u64, address: &str) {
-        let new = {
+        let is_new = {
             let mut hint = self.hint.lock();
             hint.term() == term && hint.claimed(address)
         };
-        self.notify_waiters(new, address);
+        if is_new {
+            self.notify_waiters(address);
+        }
     }
 
     /// Records that the presumed leader of `term` named another leader.
     pub(crate) fn hinted(&self, term: u64, address: &str, now: Duration) {
-        let new = self.hint.lock().hinted(term, address, now);
-        self.notify_waiters(new, address);
+        let is_new = self.hint.lock().hinted(term, address, now);
+        if is_new {
+            self.notify_waiters(address);
+        }
     }
 
     /// Returns the next step after a failed attempt under `view`. Notifies other waiters if the reply named a
@@ -161,7 +168,7 @@ impl Watch {
     ) -> Next {
         let (next, new_leader) = retry.failed(&mut self.hint.lock(), view, error, reused, now, random);
         if let Some(leader) = new_leader {
-            self.notify_waiters(true, &leader);
+            self.notify_waiters(&leader);
         }
         next
     }
@@ -172,12 +179,11 @@ impl Watch {
     }
 
     /// Wakes all callers that wait for a master other than `leader`.
-    fn notify_waiters(&self, new: bool, leader: &str) {
-        if !new {
-            return;
-        }
+    fn notify_waiters(&self, leader: &str) {
         tracing::info!(address = leader, "the masters have a new leader");
         self.updates.notify_all();
+
+        // Without this, a caller would wait for a frozen former leader until its timeout.
         for (address, socket) in self.sockets.lock().values() {
             if **address != *leader {
                 // An error means that the socket is already closed.
@@ -243,7 +249,7 @@ impl Watch {
     ) {
         {
             let mut probed_at = self.probed_at.lock();
-            if now.saturating_sub(*probed_at) < (waited / 4).clamp(PROBE_INTERVALS.0, PROBE_INTERVALS.1) {
+            if now.saturating_sub(*probed_at) < (waited / 4).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX) {
                 return;
             }
             *probed_at = now;
@@ -276,6 +282,7 @@ impl Watch {
 
     fn on_reply(&self, term: u64, address: &str, reply: &Result<pb::ResumeSessionReply, CallError>) {
         match reply {
+            // Only a leader accepts or refuses the request.
             Ok(_) | Err(CallError::Refused(_)) => self.claimed_under(term, address),
             Err(CallError::Transport(_)) => return,
             Err(_) => {}

@@ -21,7 +21,7 @@ use crate::runtime::workers::Workers;
 
 /// The kernel may cache a reply that was in flight during an invalidation, so the invalidation is repeated after these
 /// delays. The last one suffices on a very busy machine.
-const AGAIN: [Duration; 4] =
+const REPEAT_DELAYS: [Duration; 4] =
     [Duration::from_millis(1), Duration::from_millis(10), Duration::from_millis(100), IN_FLIGHT];
 /// A directory with more names than this is invalidated only the first and the last time.
 const NAMES_FEW: usize = 64;
@@ -112,47 +112,31 @@ impl KernelLeases {
         meta_cache: &Arc<SharedCache>,
         ack: impl FnOnce() + Send + 'static,
     ) {
-        let RecalledInodes { inodes, open, longest_wait } = recalled;
-
         let pass = meta_cache.pass_needed();
-        let until = meta_cache.now() + WAIT_MAX;
+        let deadline = meta_cache.now() + WAIT_MAX;
         let waiting = self.waiting.load(Ordering::Acquire);
-        if waiting == 0 && open.is_empty() && meta_cache.await_pass(pass, Duration::ZERO) {
+        // While earlier acknowledgements wait, this one must not overtake them: it would confirm their recalls too.
+        if waiting == 0 && recalled.open.is_empty() && meta_cache.await_pass(pass, Duration::ZERO) {
             return ack();
         }
         if waiting >= ACKS_MAX {
             return;
         }
+
         self.waiting.fetch_add(1, Ordering::AcqRel);
-        let kernel = Arc::clone(&self.kernel);
-        let pages = Arc::clone(&self.pages);
-        let meta_cache = Arc::clone(meta_cache);
+        let invalidation = AwaitedInvalidation {
+            recalled,
+            pass,
+            deadline,
+            kernel: Arc::clone(&self.kernel),
+            pages: Arc::clone(&self.pages),
+            meta_cache: Arc::clone(meta_cache),
+            early_ack: Arc::clone(&self.early_ack),
+        };
         let waiting = Arc::clone(&self.waiting);
-        let early_ack = Arc::clone(&self.early_ack);
         // This fails only at shutdown, when the kernel no longer uses its cache.
         self.worker.try_submit(move || {
-            // The pages go last. The kernel would keep one from a short read whose length the pass makes it ignore.
-            let is_patient = || longest_wait() < DEADLOCKED && meta_cache.now() < until;
-            while !open.is_empty() && !meta_cache.await_pass(pass, DEADLOCKED) && is_patient() {}
-            for round in 1.. {
-                let has_names = !meta_cache.await_pass(pass, DEADLOCKED);
-                let patience = match pages.await_dropped(&open, DEADLOCKED) {
-                    true if !has_names => break,
-                    true => 1,
-                    false => PAGES_PATIENCE,
-                };
-                let is_deadlocked = round >= patience && longest_wait() >= patience * DEADLOCKED;
-                if is_deadlocked || meta_cache.now() >= until {
-                    if !is_deadlocked {
-                        tracing::warn!("a kernel invalidation timed out; acknowledging it early");
-                    }
-                    *early_ack.lock() = EarlyAck { pass, until: meta_cache.now() + IN_FLIGHT };
-                    for inode in inodes {
-                        kernel.invalidate_attributes(inode);
-                    }
-                    break;
-                }
-            }
+            invalidation.wait();
             ack();
             waiting.fetch_sub(1, Ordering::AcqRel);
         });
@@ -160,27 +144,32 @@ impl KernelLeases {
 
     /// Invalidates ended kernel leases until the client is gone.
     pub(crate) fn run_invalidator(&self, meta_cache: &SharedCache) {
-        let mut again: [VecDeque<(Duration, Vec<EndedLease>)>; AGAIN.len()] = Default::default();
+        // For each delay of `REPEAT_DELAYS`, the leases to invalidate once more, and when.
+        let mut repeats: [VecDeque<(Duration, Vec<EndedLease>)>; REPEAT_DELAYS.len()] = Default::default();
         loop {
-            let due = again.iter().filter_map(|waiting| waiting.front()).map(|(due, _)| *due).min();
-            let Some(ended) = meta_cache.next_ended(due) else { return };
+            let next_repeat = repeats.iter().filter_map(|queue| queue.front()).map(|(due, _)| *due).min();
+            let Some(ended) = meta_cache.next_ended(next_repeat) else { return };
             let now = meta_cache.now();
-            let is_in_flight = |ended: &EndedLease| now < ended.last_reply_at() + IN_FLIGHT;
-            let in_flight = self.invalidate(ended).into_iter().filter(is_in_flight);
+            let invalidated = self.invalidate(ended);
             self.end_pass(meta_cache);
-            let (mut next, many): (Vec<EndedLease>, _) =
-                in_flight.partition(|ended| ended.names().count() <= NAMES_FEW);
-            let last = AGAIN.len() - 1;
-            if !many.is_empty() {
-                again[last].push_back((now + AGAIN[last], many));
+
+            // A reply that is still in flight could put the old state back into the kernel's cache.
+            let in_flight = invalidated.into_iter().filter(|lease| now < lease.last_reply_at() + IN_FLIGHT);
+            let (mut to_repeat, with_many_names): (Vec<EndedLease>, _) =
+                in_flight.partition(|lease| lease.names().count() <= NAMES_FEW);
+            let last = REPEAT_DELAYS.len() - 1;
+            if !with_many_names.is_empty() {
+                repeats[last].push_back((now + REPEAT_DELAYS[last], with_many_names));
             }
-            for (waiting, after) in again.iter_mut().zip(AGAIN) {
-                if !next.is_empty() {
-                    waiting.push_back((now + after, next));
+
+            // What is repeated after one delay moves on to the queue of the next.
+            for (queue, delay) in repeats.iter_mut().zip(REPEAT_DELAYS) {
+                if !to_repeat.is_empty() {
+                    queue.push_back((now + delay, to_repeat));
                 }
-                next = Vec::new();
-                while let Some((_, ended)) = waiting.pop_front_if(|(due, _)| *due <= now) {
-                    next.extend(self.invalidate(ended));
+                to_repeat = Vec::new();
+                while let Some((_, due_leases)) = queue.pop_front_if(|(due, _)| *due <= now) {
+                    to_repeat.extend(self.invalidate(due_leases));
                 }
             }
         }
@@ -212,6 +201,58 @@ impl KernelLeases {
 
     pub(crate) fn close(&self) {
         self.worker.close();
+    }
+}
+
+/// The invalidation of the kernel's cache that one acknowledgement waits for.
+struct AwaitedInvalidation {
+    recalled: RecalledInodes,
+    /// The pass that invalidates the attributes and names.
+    pass: u64,
+    deadline: Duration,
+    kernel: Arc<dyn KernelCache>,
+    pages: Arc<StalePages>,
+    meta_cache: Arc<SharedCache>,
+    early_ack: Arc<Mutex<EarlyAck>>,
+}
+
+impl AwaitedInvalidation {
+    /// Returns once the acknowledgement may be sent.
+    fn wait(&self) {
+        let RecalledInodes { open, longest_wait, .. } = &self.recalled;
+
+        // The pages go last. The kernel would keep one from a short read whose length the pass makes it ignore.
+        while !open.is_empty() && !self.meta_cache.await_pass(self.pass, DEADLOCKED) {
+            if longest_wait() >= DEADLOCKED || self.meta_cache.now() >= self.deadline {
+                break;
+            }
+        }
+
+        for round in 1.. {
+            let are_names_gone = self.meta_cache.await_pass(self.pass, DEADLOCKED);
+            let are_pages_gone = self.pages.await_dropped(open, DEADLOCKED);
+            if are_names_gone && are_pages_gone {
+                return;
+            }
+
+            // A program may hold the kernel's lock while its request waits for this very acknowledgement.
+            let rounds_allowed = if are_pages_gone { 1 } else { PAGES_PATIENCE };
+            if round >= rounds_allowed && longest_wait() >= rounds_allowed * DEADLOCKED {
+                return self.invalidate_only_attributes();
+            }
+            if self.meta_cache.now() >= self.deadline {
+                tracing::warn!("a kernel invalidation timed out; acknowledging it early");
+                return self.invalidate_only_attributes();
+            }
+        }
+    }
+
+    /// Prepares an early acknowledgement. Without attributes, the kernel must ask before it uses a stale name.
+    fn invalidate_only_attributes(&self) {
+        *self.early_ack.lock() = EarlyAck { pass: self.pass, until: self.meta_cache.now() + IN_FLIGHT };
+        for inode in &self.recalled.inodes {
+            self.kernel.invalidate_attributes(*inode);
+        }
     }
 }
 

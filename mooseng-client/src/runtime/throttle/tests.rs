@@ -32,7 +32,7 @@ fn limited(export: u32) -> Arc<Throttle> {
 
 /// Whether a call would have to wait.
 fn waits(throttle: &Throttle, resource: Resource) -> bool {
-    interrupt::within(Duration::ZERO, || throttle.wait(resource, 0, || Ok(Patience::Wait))).is_err()
+    interrupt::within(Duration::ZERO, || throttle.wait(resource, 0, || Ok(AfterWait::Wait))).is_err()
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn raising_or_removing_the_limit_frees_a_waiting_call() {
         let change_limit = || {
             polls += 1;
             throttle.adopt(CellId::ROOT, &shares);
-            Ok(Patience::Wait)
+            Ok(AfterWait::Wait)
         };
         throttle.wait(Resource::Write, 1, change_limit).unwrap();
         assert_eq!(polls, 1);
@@ -75,7 +75,7 @@ fn call_that_overtakes_is_charged_and_one_that_fails_is_not() {
     let throttle = limited(WHOLE_CLIENT);
     throttle.charge(Resource::Write, LARGE);
     assert!(throttle.wait(Resource::Write, 4 * LARGE, || Err(ClientError::Closed)).is_err());
-    throttle.wait(Resource::Write, 2 * LARGE, || Ok(Patience::Overtake)).unwrap();
+    throttle.wait(Resource::Write, 2 * LARGE, || Ok(AfterWait::Overtake)).unwrap();
     throttle.refund(Resource::Write, LARGE);
     assert!(waits(&throttle, Resource::Write));
     throttle.refund(Resource::Write, LARGE);
@@ -88,6 +88,6 @@ fn call_may_overtake_before_its_first_sleep() {
     throttle.adopt(CellId::ROOT, &[ClientRates::uniform(WHOLE_CLIENT, 1.0)]);
     throttle.charge(Resource::Read, LARGE);
     // The clock stands still, so a call that first waited for a poll would wait until it is interrupted.
-    let overtake = || throttle.wait(Resource::Read, 1, || Ok(Patience::Overtake));
+    let overtake = || throttle.wait(Resource::Read, 1, || Ok(AfterWait::Overtake));
     interrupt::within(Duration::from_secs(10), overtake).unwrap();
 }

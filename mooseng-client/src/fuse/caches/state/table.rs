@@ -8,7 +8,7 @@ use mooseng_types::InodeId;
 use super::ObjectState;
 use super::length::Length;
 use super::sent::Sent;
-use crate::pure::eviction::Sieve;
+use crate::pure::eviction::EvictionFilter;
 
 /// The objects in one table, unless more are open.
 const OBJECTS_MAX: usize = 8192;
@@ -70,10 +70,10 @@ impl Table {
     }
 
     fn evict_some(&mut self, may_go: impl Fn(&ObjectState) -> bool) {
-        let mut sieve = Sieve::default();
+        let mut filter = EvictionFilter::default();
         let mut cached_until = self.unrecorded_until.unwrap_or_default();
         self.objects.retain(|_, state| {
-            if state.is_open() || !may_go(state) || sieve.keeps() {
+            if state.is_open() || !may_go(state) || filter.keeps() {
                 return true;
             }
             if state.sent.is_known() {

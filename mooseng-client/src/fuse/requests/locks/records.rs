@@ -5,10 +5,10 @@ use mooseng_types::InodeId;
 use mooseng_types::lock::LockOwner;
 
 use super::descriptor::Descriptor;
-use super::{LockUsers, Use};
+use super::{LockHandle, LockUsers};
 use crate::common::ledger::{Ledger, LockUse, Record, Records};
 
-impl Use {
+impl LockHandle {
     pub(super) fn new(owner: LockOwner, handle: FileHandle, closes_silently: bool) -> Self {
         let descriptor = None;
         let siblings = Vec::new();
@@ -35,7 +35,7 @@ impl LockUsers {
         let known = uses.iter().position(|lock_use| (lock_use.owner, lock_use.handle.0) == (owner, handle));
         let mut lock_use = match known {
             Some(at) => uses.swap_remove(at),
-            None => Use::new(owner, FileHandle(handle), closes_silently),
+            None => LockHandle::new(owner, FileHandle(handle), closes_silently),
         };
         // The ledger does not say whether a close is on its way.
         lock_use.is_flushed = true;

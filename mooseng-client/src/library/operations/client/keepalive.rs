@@ -15,7 +15,7 @@ use self::control::Control;
 use super::Client;
 use crate::library::operations::keepalive_events::{ConnectOutcome, Event, EventReceiver, Events};
 use crate::pure::cache::MetaCache;
-use crate::runtime::master::MasterClient;
+use crate::runtime::master::{MasterClient, Session};
 use crate::runtime::write_gate::Flushed;
 
 /// Interval for reporting closed files to the masters; a large backlog is sent sooner.
@@ -29,18 +29,47 @@ const TICK: Duration = Duration::from_secs(1);
 /// too.
 const INVALIDATION_WAIT: Duration = Duration::from_millis(20);
 
+/// The circumstances under which a leader has received the list of open files. If any changes, it needs the list again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ReportScope {
+    /// The term of the leader hint.
+    term: u64,
+    session: SessionId,
+    read_epoch: u64,
+}
+
+/// A keep-alive that is being sent.
+struct Outgoing {
+    request: schema::ResumeSessionRequest,
+    scope: ReportScope,
+    session_timeout: Duration,
+    /// The flush for a switch that the request reports.
+    flushed: Option<Flushed>,
+    /// The leases count from this time, so that they end here before they end at the leader.
+    sent: Duration,
+}
+
+/// Whether another keep-alive must follow at once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Round {
+    Done,
+    /// The read leases had expired, and can be reacquired.
+    Repeat,
+}
+
+/// The state of the keep-alive thread.
 struct KeepAlive<'a> {
     masters: &'a Arc<MasterClient>,
     events: &'a Events,
     controls: Vec<Control>,
-    /// The leader term, session and read-lease epoch for which the open files were reported.
-    reported_for: Option<(u64, SessionId, u64)>,
+    /// Set once a leader has the list of open files.
+    reported_for: Option<ReportScope>,
     /// The session's renewal count at that time.
     renewals: u64,
     /// When the leader last received a keep-alive; `None` if one is due now.
     last_alive: Option<Duration>,
     /// Delay before retrying a leader that could not serve yet.
-    again: Option<Duration>,
+    retry_delay: Option<Duration>,
     /// The read-lease epoch in which the open files were last revalidated.
     revalidated_epoch: u64,
     /// That revalidation was incomplete and must be repeated.
@@ -65,7 +94,7 @@ pub(crate) fn run(
         reported_for: None,
         renewals: 0,
         last_alive: None,
-        again: None,
+        retry_delay: None,
         revalidated_epoch: MetaCache::FIRST_EPOCH,
         revalidation_failed: Arc::default(),
         warm_term: 0,
@@ -75,24 +104,31 @@ pub(crate) fn run(
     let mut pause = Duration::ZERO;
     loop {
         let event = receiver.next(pause);
-        let Some(client) = client.upgrade().filter(|_| !masters.failure().has_occurred()) else { return };
-        let mut waiter = None;
+        let Some(client) = client.upgrade() else { return };
+        if masters.failure().has_occurred() {
+            return;
+        }
+
+        let mut waiting_open = None;
         match event {
-            Ok(Event::LeasesWanted(sender)) => waiter = Some(sender),
+            Ok(Event::LeasesWanted(sender)) => waiting_open = Some(sender),
             Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             Ok(Event::Connected(address, outcome)) => keepalive.connected(&address, outcome),
             Ok(Event::LeaderChanged | Event::ConnectionEnded | Event::CommitDue)
             | Err(RecvTimeoutError::Timeout) => {}
         }
+
+        // Recalls may wait for these.
         let now = client.clock.monotonic();
         client.data_sync.send_deferred_commits(now);
         client.quotas.return_due(now);
-        if keepalive.keep_alive(&client, now) {
+
+        if keepalive.keep_alive(&client, now) == Round::Repeat {
             keepalive.keep_alive(&client, now);
         }
-        drop(waiter);
-        let reconnects = keepalive.controls.iter().filter_map(|control| control.reconnects_in(now));
-        pause = reconnects.fold(keepalive.again.unwrap_or(RELEASE_INTERVAL), Duration::min);
+        drop(waiting_open);
+        pause = keepalive.next_pause(now);
+
         keepalive.revalidate_open_files(&client);
         keepalive.warm_up(&client);
         client.queues.dirty_files.acknowledge_despite_stalls(masters.op_queue());
@@ -101,23 +137,31 @@ pub(crate) fn run(
         client.background.commit_mapped(now);
         if now.saturating_sub(last_tick) >= TICK {
             last_tick = now;
-            client.background.release_idle(now);
-            let has_stalls = client.inodes.all().iter().any(|inode| inode.lock().file.is_stalled());
-            client.queues.flushers.tick(now);
-            client.reader.tick(now);
-            client.queues.relieve(has_stalls);
-            client.locks.workers.relieve(has_stalls);
-            client.access_times.send_soon(now);
-            masters.contents.lock().trim(now);
-            client.queues.reservations.maintain();
-            masters.close_idle_connections(now);
-            if masters.leader_silence() > masters.session().timeout / 2 {
-                masters.watch().add_masters(masters.credentials().remembered.reload());
-            }
-            client.chunks.trim();
-            client.inodes.trim_memory();
+            tick(&client, now);
         }
     }
+}
+
+/// Releases idle leases, connections and memory, and adapts the pools of threads.
+fn tick(client: &Client, now: Duration) {
+    let masters = &client.masters;
+    client.background.release_idle(now);
+
+    let has_stalls = client.inodes.all().iter().any(|inode| inode.lock().file.is_stalled());
+    client.queues.flushers.tick(now);
+    client.reader.tick(now);
+    client.queues.add_spare_threads(has_stalls);
+    client.locks.workers.add_spare_threads(has_stalls);
+
+    client.access_times.send_soon(now);
+    masters.contents.lock().trim(now);
+    client.queues.reservations.maintain();
+    masters.close_idle_connections(now);
+    if masters.leader_silence() > masters.session().timeout / 2 {
+        masters.watch().add_masters(masters.credentials().remembered.reload());
+    }
+    client.chunks.trim();
+    client.inodes.trim_memory();
 }
 
 impl KeepAlive<'_> {
@@ -126,6 +170,12 @@ impl KeepAlive<'_> {
             return;
         };
         control.connected(outcome);
+    }
+
+    /// Returns how long the thread may sleep if no event arrives.
+    fn next_pause(&self, now: Duration) -> Duration {
+        let reconnects = self.controls.iter().filter_map(|control| control.reconnects_in(now));
+        reconnects.fold(self.retry_delay.unwrap_or(RELEASE_INTERVAL), Duration::min)
     }
 
     /// Revalidates the open files that have no read leases, and may have changed without notice: in a new epoch, and after
@@ -158,8 +208,8 @@ impl KeepAlive<'_> {
 
     /// Across regions, opens connections to a leader that has answered a keep-alive.
     fn warm_up(&mut self, client: &Client) {
-        let Some((term, ..)) = self.reported_for.filter(|_| self.masters.timers().is_wan()) else { return };
-        if std::mem::replace(&mut self.warm_term, term) != term {
+        let Some(ReportScope { term, .. }) = self.reported_for else { return };
+        if self.masters.timers().is_wan() && std::mem::replace(&mut self.warm_term, term) != term {
             let masters = Arc::clone(self.masters);
             // If the queue is full, callers connect themselves.
             client.queues.connectors.try_submit(move || masters.warm_up());
@@ -227,17 +277,19 @@ impl KeepAlive<'_> {
         }
     }
 
-    fn is_due(&self, timeout: Duration, now: Duration) -> bool {
+    /// Whether the session, a lockout or the rate limits call for a keep-alive.
+    fn is_due(&self, client: &Client, session_timeout: Duration, now: Duration) -> bool {
         // Even an idle mount must soon learn that the masters have space again.
         let is_full = self.masters.refuses_growth.load(Ordering::Relaxed);
-        let interval = if is_full { TICK.min(timeout / 3) } else { timeout / 3 };
+        let interval = if is_full { TICK.min(session_timeout / 3) } else { session_timeout / 3 };
         self.last_alive.is_none_or(|last| now.saturating_sub(last) >= interval)
+            || self.masters.credentials().lockout.is_refused()
+            || self.masters.throttle().is_report_due(client.cell())
     }
 
-    /// Sends a keep-alive if one is due. Returns whether another must follow at once, because the read leases expired
-    /// and can be reacquired.
-    fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
-        let again = self.again.take();
+    /// Sends a keep-alive if one is due.
+    fn keep_alive(&mut self, client: &Client, now: Duration) -> Round {
+        let last_retry_delay = self.retry_delay.take();
         let renewals = self.masters.renewals();
         let session = self.masters.session();
         if std::mem::replace(&mut self.renewals, renewals) != renewals {
@@ -246,73 +298,105 @@ impl KeepAlive<'_> {
         let (leader, term) = self.masters.leader();
         self.keep_connected(client, &leader, now);
         self.keep_leases_in_use(client);
-        let read_epoch = client.meta_cache.enter().epoch();
-        // A new leader does not know the open files, and a client that gives up its read leases must list them again.
-        let current = Some((term, session.id, read_epoch));
-        let list = self.reported_for != current || !client.inodes.opens().list_holds();
-        let is_due = self.is_due(session.timeout, now);
-        let flushed = self.masters.cell().gate.flushed();
-        let is_due = is_due || self.masters.credentials().lockout.is_refused();
-        let is_due = is_due || self.masters.throttle().is_report_due(client.cell());
-        if !list && !is_due && flushed == self.flushed && !client.meta_cache.wants_renewal() {
-            return false;
-        }
-        let mut request = self.request(session.id, read_epoch, flushed.as_ref(), now);
-        if list || client.inodes.opens().has_unlisted() {
-            self.list_files(client, &mut request);
-        }
-        request.wall_ns = Some(client.clock.wall().raw());
-        let sent = client.meta_cache.now();
+        let Some(outgoing) = self.prepare(client, &session, term, now) else { return Round::Done };
+
         // The presumed leader is tried first; if it is down, another master may lead.
         self.controls.sort_by_key(|control| *control.address != *leader);
-        for control in &mut self.controls {
-            let Some(result) = control.call(self.masters, &request, term) else { continue };
-            let is_leader = *control.address == *leader;
+        for position in 0..self.controls.len() {
+            let control = &mut self.controls[position];
+            let Some(result) = control.call(self.masters, &outgoing.request, term) else { continue };
+            let is_presumed_leader = *control.address == *leader;
             match result {
-                Ok(reply) => {
-                    apply_reply(client, &reply, sent, session.timeout);
-                    if request.rates.as_ref().is_some_and(|report| report.wants_shares) {
-                        self.masters.throttle().adopt(client.cell(), &reply.shares);
-                    }
-                    let is_root = client.cell() == CellId::ROOT;
-                    self.masters.credentials().leader_replied(&control.address, is_root, reply.policy);
-                    self.flushed = flushed;
-                    self.masters.watch().claimed_under(term, &control.address);
-                    let (leader, term) = self.masters.leader();
-                    // If the leader has changed meanwhile, the next round reports to the new one.
-                    self.reported_for =
-                        (*leader == *control.address).then_some((term, session.id, read_epoch));
-                    let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
-                    let stamp = client.meta_cache.next_stamp();
-                    let is_over = client.meta_cache.enter().renewed(read_epoch, sent, counts_for, stamp);
-                    self.last_alive = (!is_over).then_some(now);
-                    return is_over;
-                }
+                Ok(reply) => return self.on_reply(client, position, outgoing, reply, now),
                 Err(CallError::Refused(FsError::SessionExpired)) => {
                     // The next round lists the open files.
                     if let Err(error) = self.masters.renew(session.id, renewals) {
                         tracing::warn!(%error, "failed to reclaim the session; retrying");
                     }
-                    self.again = Some(RETRY_DELAY);
-                    return false;
+                    self.retry_delay = Some(RETRY_DELAY);
+                    return Round::Done;
                 }
                 // A leader hint from any master but the presumed leader may be stale.
-                Err(CallError::NotLeader { leader: Some(address) }) if is_leader => {
+                Err(CallError::NotLeader { leader: Some(address) }) if is_presumed_leader => {
                     self.masters.watch().hinted(term, &address, now);
-                    return false;
+                    return Round::Done;
                 }
                 // The master leads but cannot serve yet.
                 Err(CallError::Unavailable { .. }) => {
-                    self.again = Some(again.map_or(RETRY_DELAY, |again| RELEASE_INTERVAL.min(2 * again)));
-                    return false;
+                    let delay = last_retry_delay.map_or(RETRY_DELAY, |last| RELEASE_INTERVAL.min(2 * last));
+                    self.retry_delay = Some(delay);
+                    return Round::Done;
                 }
                 Err(error) => tracing::debug!(%error, "keep-alive"),
             }
             if self.masters.watch().term() != term {
-                return false;
+                return Round::Done;
             }
         }
-        false
+        Round::Done
+    }
+
+    /// Builds the keep-alive for the leader of `term`, unless none is due.
+    fn prepare(&self, client: &Client, session: &Session, term: u64, now: Duration) -> Option<Outgoing> {
+        let read_epoch = client.meta_cache.enter().epoch();
+        let scope = ReportScope { term, session: session.id, read_epoch };
+        // A new leader does not know the open files, and deletes the unlinked ones that no client lists. A client that
+        // gives up its read leases must list them again too.
+        let must_list = self.reported_for != Some(scope) || !client.inodes.opens().list_holds();
+        let flushed = self.masters.cell().gate.flushed();
+        let is_due = self.is_due(client, session.timeout, now);
+        if !must_list && !is_due && flushed == self.flushed && !client.meta_cache.wants_renewal() {
+            return None;
+        }
+
+        let mut request = self.request(session.id, read_epoch, flushed.as_ref(), now);
+        if must_list || client.inodes.opens().has_unlisted() {
+            self.list_files(client, &mut request);
+        }
+        request.wall_ns = Some(client.clock.wall().raw());
+        Some(Outgoing {
+            request,
+            scope,
+            session_timeout: session.timeout,
+            flushed,
+            sent: client.meta_cache.now(),
+        })
+    }
+
+    /// Applies the reply of the leader, whose connection is at `position`, and extends the read leases.
+    fn on_reply(
+        &mut self,
+        client: &Client,
+        position: usize,
+        outgoing: Outgoing,
+        reply: schema::ResumeSessionReply,
+        now: Duration,
+    ) -> Round {
+        let Outgoing { request, scope, session_timeout, flushed, sent } = outgoing;
+        let address = &self.controls[position].address;
+        apply_reply(client, &reply, sent, session_timeout);
+        if request.rates.as_ref().is_some_and(|report| report.wants_shares) {
+            self.masters.throttle().adopt(client.cell(), &reply.shares);
+        }
+        let is_root = client.cell() == CellId::ROOT;
+        self.masters.credentials().leader_replied(address, is_root, reply.policy);
+        self.flushed = flushed;
+
+        self.masters.watch().claimed_under(scope.term, address);
+        // If the leader has changed meanwhile, the next round reports to the new one.
+        let (leader, term) = self.masters.leader();
+        self.reported_for = if *leader == **address { Some(ReportScope { term, ..scope }) } else { None };
+
+        let lease = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
+        let stamp = client.meta_cache.next_stamp();
+        let has_epoch_ended = client.meta_cache.enter().renewed(scope.read_epoch, sent, lease, stamp);
+        if has_epoch_ended {
+            self.last_alive = None;
+            Round::Repeat
+        } else {
+            self.last_alive = Some(now);
+            Round::Done
+        }
     }
 }
 
@@ -320,11 +404,8 @@ impl KeepAlive<'_> {
 /// long the reservation is valid.
 fn apply_reply(client: &Client, reply: &schema::ResumeSessionReply, sent: Duration, timeout: Duration) {
     client.masters.kept_alive();
-    client
-        .masters
-        .credits
-        .lock()
-        .hear(reply.quotas.as_ref().map(pb::QuotaNotice::parse).unwrap_or_default(), sent);
+    let quotas = reply.quotas.as_ref().map(pb::QuotaNotice::parse).unwrap_or_default();
+    client.masters.credits.lock().apply_notice(quotas, sent);
     client.masters.set_supports_packed(reply.packed);
     if !reply.cell_read_only {
         client.masters.cell().gate.set_refused(false);

@@ -4,7 +4,7 @@ use mooseng_protocol::rate_limit::Resource;
 
 use crate::Result;
 use crate::library::operations::Client;
-use crate::runtime::throttle::Patience;
+use crate::runtime::throttle::AfterWait;
 
 impl Client {
     /// Waits for a limit, unless a front end has done so. That may hold locks by now.
@@ -13,7 +13,7 @@ impl Client {
         if throttle.has_front_end() {
             return Ok(());
         }
-        throttle.wait(resource, cost, || self.masters.check_wait().map(|()| Patience::Wait))
+        throttle.wait(resource, cost, || self.masters.check_wait().map(|()| AfterWait::Wait))
     }
 
     /// Corrects what `pace` has charged for a read.

@@ -6,7 +6,7 @@ use mooseng_types::{Attributes, InodeId};
 
 use super::ClosedFiles;
 use crate::Result;
-use crate::library::operations::executor::WaitLimit;
+use crate::library::operations::executor::{Durability, WaitLimit};
 use crate::library::operations::inode::Inode;
 use crate::pure::cache::RequestStamp;
 use crate::pure::file::SmallOutcome;
@@ -117,7 +117,7 @@ impl ClosedFiles {
     }
 
     /// Runs `job` on a thread for closed files, or on this one if they have ended.
-    fn in_saver(self: &Arc<Self>, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
+    fn run_in_background(self: &Arc<Self>, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
         let this = Arc::clone(self);
         self.dirty_files.savers.submit_or_run(move || job(&this));
     }
@@ -131,7 +131,7 @@ impl ContentHost for ClosedFiles {
         if packed.is_empty() {
             return;
         }
-        self.in_saver(move |this| {
+        self.run_in_background(move |this| {
             this.small_files.store_contents(&mut packed.iter_mut().collect::<Vec<_>>());
             let (ready, failed): (Vec<_>, Vec<_>) = packed.into_iter().partition(SmallFile::is_ready);
             this.masters.op_queue().stored(ready);
@@ -143,10 +143,10 @@ impl ContentHost for ClosedFiles {
 
     fn fall_back(self: Arc<Self>, inodes: Vec<InodeId>) {
         for id in inodes {
-            self.in_saver(move |this| {
+            self.run_in_background(move |this| {
                 let Some(inode) = this.inodes.get(id) else { return this.finish_content(id) };
                 // A queued rename may be about to replace another file with it, so it is synced.
-                let flushed = this.executor.flush_with(&inode, true, WaitLimit::Slice);
+                let flushed = this.executor.flush_with(&inode, Durability::Synced, WaitLimit::Slice);
                 if flushed.is_ok() || inode.lock().file.is_durable() {
                     return this.finish_content(id);
                 }

@@ -47,13 +47,13 @@ impl Executor {
 
     /// Runs a flush that frees space in the write buffer.
     pub(crate) fn flush_for_space(self: &Arc<Self>, inode: &Arc<Inode>, flush: Flush) -> Result<()> {
-        let widen = |flush: &Flush, core: &InodeGuard<'_>| self.widen(inode, flush.sender(), &core.file);
+        let widen = |flush: &Flush, core: &InodeGuard<'_>| self.add_sender(inode, flush.sender(), &core.file);
         self.run_watched(inode, flush, WaitLimit::Slice, widen)
     }
 
     /// Asks for another thread while pieces wait. That one does the same before it sends, so all pieces that waited for a
     /// lease leave within one round trip.
-    pub(super) fn widen(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead, file: &File) {
+    pub(super) fn add_sender(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead, file: &File) {
         if send.has_work(file) {
             self.send_ahead(inode, send);
         }
@@ -73,7 +73,7 @@ impl Executor {
 
     fn take_turn(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead) {
         let turn = Turn { send, has_begun: false, workers: &self.flushers.workers };
-        let widen = |_: &Turn<'_>, core: &InodeGuard<'_>| self.widen(inode, send, &core.file);
+        let widen = |_: &Turn<'_>, core: &InodeGuard<'_>| self.add_sender(inode, send, &core.file);
         // The file records any errors.
         if let Ok(TurnEnd::Yielded) = self.run_watched(inode, turn, WaitLimit::Call, widen) {
             self.send_ahead(inode, send);

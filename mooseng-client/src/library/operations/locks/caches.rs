@@ -17,7 +17,7 @@ use crate::common::interrupt::POLL_INTERVAL;
 use crate::library::operations::attr_reader::AttrReader;
 use crate::library::operations::base::Base;
 use crate::library::operations::closed_files::ClosedFiles;
-use crate::library::operations::executor::Executor;
+use crate::library::operations::executor::{Durability, Executor};
 use crate::library::operations::inode_table::InodeTable;
 use crate::pure::file::AwaitChange;
 use crate::pure::locks::{Action, Job, Outcome};
@@ -95,7 +95,7 @@ impl LockCaches {
             let core = inode.lock();
             core.file.is_clean() && core.attrs.is_sent()
         };
-        if is_published { Ok(()) } else { self.executor.flush_and_commit(&inode, false) }
+        if is_published { Ok(()) } else { self.executor.flush_and_commit(&inode, Durability::Visible) }
     }
 
     /// Waits until no cache of this client or its kernel is older than the lock.

@@ -6,6 +6,7 @@ use super::Names;
 use crate::Result;
 use crate::common::types::RenameMode;
 use crate::library::operations::dirs::lookup::bytes;
+use crate::library::operations::executor::Durability;
 use crate::pure::cache::{NameChange, Target};
 use crate::runtime::master::gateway::Replacement;
 
@@ -43,7 +44,7 @@ impl Names {
         let loaded = self.inodes.get(inode).filter(|file| file.lock().visible().is_some_and(is_unnamed));
         let Some(file) = loaded else { return Ok(()) };
         file.lock().attrs.publish();
-        self.executor.flush_and_commit(&file, false)?;
+        self.executor.flush_and_commit(&file, Durability::Visible)?;
         let damage = file.lock().file.damage();
         match damage {
             Some(error) => {
@@ -82,7 +83,7 @@ impl Names {
             return Ok(());
         }
         if let Some(inode) = dirty {
-            self.executor.flush_and_commit(inode, true)?;
+            self.executor.flush_and_commit(inode, Durability::Synced)?;
         }
         match damage() {
             Some(error) => {

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use super::Ranges;
 use crate::Result;
 use crate::common::interrupt;
+use crate::library::operations::executor::Durability;
 use crate::library::operations::inode::{InodeGuard, OpenFile};
 use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::file::Syscall;
@@ -149,7 +150,7 @@ impl Transfer<'_> {
             return Ok(None);
         }
         ranges.closed_files.flush_closed(Some(source.id))?;
-        ranges.executor.flush_and_commit(source, false)?;
+        ranges.executor.flush_and_commit(source, Durability::Visible)?;
         ranges.executor.release_leases(source)?;
         self.target.check_fence()?;
         let request =
@@ -321,7 +322,7 @@ impl Transfer<'_> {
     /// Records a change of the target. It may have nothing in the write buffer, which would schedule its write-back.
     fn written(&self, mut core: InodeGuard<'_>) {
         let now = self.ranges.clock.monotonic();
-        self.target.writes();
+        self.target.mark_written();
         core.attrs.written();
         core.last_used = now;
         if !std::mem::replace(&mut core.is_scheduled, true) {

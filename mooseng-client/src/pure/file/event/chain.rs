@@ -6,7 +6,7 @@ use mooseng_types::ChunkCause;
 
 use crate::Loss;
 use crate::pure::chunk::{Fault, Grant};
-use crate::pure::file::write::lease::Verdict;
+use crate::pure::file::write::lease::FaultOutcome;
 use crate::pure::file::write::steps::send;
 use crate::pure::file::write::{discard, gather};
 use crate::pure::file::{File, LeaseKey, SyncJob, WriteJob};
@@ -42,9 +42,9 @@ pub(super) fn on_wrote(file: &mut File, job: &WriteJob, result: Result<(), Fault
         // The lease is being or has been replaced, so it is uncertain which copies have the piece.
         Ok(()) => send_again(file, job),
         Err(fault) => match lease.failed(&job.grant, fault, now) {
-            Verdict::Again => send_again(file, job),
-            Verdict::Full => drop_pieces(file, job, fault.cause),
-            Verdict::NoWritableCopy => {
+            FaultOutcome::Again => send_again(file, job),
+            FaultOutcome::Full => drop_pieces(file, job, fault.cause),
+            FaultOutcome::NoWritableCopy => {
                 drop_pieces(file, job, fault.cause);
                 discard::chunk_without_copies(file, job.lease, fault.cause);
             }

@@ -32,7 +32,7 @@ pub(super) fn on_reply(
 
 fn on_granted(file: &mut File, index: ChunkIndex, granted: Granted<Attributes>, at: EventTime) {
     let attr = granted.attr;
-    let foreign_changes = file.lease_of(index).others;
+    let foreign_changes = file.lease_of(index).foreign_changes;
     let is_unchanged = file.content.is_unchanged_since(foreign_changes, attr.as_ref());
     let effect = file.lease_of(index).granted(granted);
     if let Some(attr) = attr {
@@ -49,7 +49,7 @@ fn on_granted(file: &mut File, index: ChunkIndex, granted: Granted<Attributes>, 
         fence::check_chunk(file, index);
 
         // Appended data was placed at the old end of the file, which may have moved or been lost.
-        let has_dropped_appends = (has_lost_data || !is_unchanged) && file.buffer.discard_chunk(index, true);
+        let has_dropped_appends = (has_lost_data || !is_unchanged) && file.buffer.discard_appended(index);
         if has_lost_data || has_dropped_appends {
             file.losses.note(Loss::LeaseTaken);
         }
@@ -57,7 +57,7 @@ fn on_granted(file: &mut File, index: ChunkIndex, granted: Granted<Attributes>, 
             file.size = attr.size.max(file.buffer.end()).max(file.acked_end);
         }
     }
-    file.lease_of(index).others = file.content.others();
+    file.lease_of(index).foreign_changes = file.content.foreign_changes();
 }
 
 /// Has the request repeated if that may help. Otherwise drops the chunk's dirty data and records the loss.
@@ -90,7 +90,7 @@ fn on_error(
     {
         file.fence.rescue(file.buffer.overlay(index.start(), CHUNK_SIZE));
     }
-    if file.buffer.discard_chunk(index, false) {
+    if file.buffer.discard_chunk(index) {
         let loss = match error {
             ClientError::Refused(FsError::NoSpace) => Loss::Unwritable(ChunkCause::Full),
             other => discard::loss_of(other),

@@ -72,7 +72,7 @@ struct Stream {
 
 impl ReadAhead {
     /// Records the key of the file's content. Returns whether it changes rarely enough for caching.
-    pub(crate) fn is_calm(&mut self, content: u64, now: Duration) -> bool {
+    pub(crate) fn changes_rarely(&mut self, content: u64, now: Duration) -> bool {
         if self.content.replace(content).is_some_and(|known| known != content) {
             self.streams.clear();
             // A single change says nothing about the next.
@@ -280,8 +280,8 @@ mod tests {
     #[test]
     fn frequent_changes_suspend_caching() {
         let mut ahead = ReadAhead::default();
-        let calm =
-            [(1, 0), (2, 1), (3, 2), (3, 4)].map(|(content, step)| ahead.is_calm(content, CALM / 2 * step));
+        let calm = [(1, 0), (2, 1), (3, 2), (3, 4)]
+            .map(|(content, step)| ahead.changes_rarely(content, CALM / 2 * step));
         assert_eq!(calm, [true, true, false, true]);
     }
 

@@ -24,7 +24,8 @@ use crate::pure::rpc::congestion::Congestion;
 const MARK_FIRST: Duration = Duration::from_millis(25);
 const MARK_LOWEST: Duration = Duration::from_micros(100);
 /// Bounds of the hedge delay. A shorter one costs more than it saves; a longer one is noticed by programs.
-const DELAY_MS: (u64, u64) = (8, 256);
+const DELAY_MIN_MS: u64 = 8;
+const DELAY_MAX_MS: u64 = 256;
 /// One step is the mark divided by this.
 const STEPS: u32 = 256;
 /// The long-run budget: one hedged request per this many replies. If all servers are slow, hedging makes them slower.
@@ -44,6 +45,15 @@ struct Avoided {
     pause: Duration,
     /// A request has failed or timed out; otherwise the server is only late.
     is_down: bool,
+}
+
+/// The place of a server in the read order; the first is asked first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// It is avoided, and this read finds out whether it is back.
+    Probed,
+    Healthy,
+    Avoided,
 }
 
 /// Read latency statistics and server health.
@@ -79,8 +89,8 @@ impl Default for HedgePolicy {
 /// Returns about twice the mark. It is rounded up to a power of two, so that the socket timeout need not be set for each
 /// read.
 fn delay_at(mark: Duration, longest: Duration) -> Duration {
-    let twice = (mark * 2).clamp(Duration::from_millis(DELAY_MS.0), longest);
-    Duration::from_millis(u64::try_from(twice.as_millis()).unwrap_or(DELAY_MS.1).next_power_of_two())
+    let twice = (mark * 2).clamp(Duration::from_millis(DELAY_MIN_MS), longest);
+    Duration::from_millis(u64::try_from(twice.as_millis()).unwrap_or(DELAY_MAX_MS).next_power_of_two())
 }
 
 impl HedgePolicy {
@@ -116,7 +126,7 @@ impl HedgePolicy {
     }
 
     fn longest_distant(&self) -> Duration {
-        Duration::from_millis(DELAY_MS.1) + 2 * self.timers.rtt_max()
+        Duration::from_millis(DELAY_MAX_MS) + 2 * self.timers.rtt_max()
     }
 
     /// Moves the mark of a server's region after a reply that `took` this long.
@@ -124,7 +134,7 @@ impl HedgePolicy {
         let longest_distant = self.longest_distant();
         let (mark, longest) = match self.distant.get(&server).and_then(|at| self.regions.get_mut(*at)) {
             Some((_, mark)) => (mark, longest_distant),
-            None => (&mut self.mark, Duration::from_millis(DELAY_MS.1)),
+            None => (&mut self.mark, Duration::from_millis(DELAY_MAX_MS)),
         };
         let step = *mark / STEPS;
         let moved = if took > *mark { *mark + 19 * step } else { *mark - step };
@@ -134,7 +144,7 @@ impl HedgePolicy {
     /// Returns the hedge delay for the servers of this client's region.
     #[must_use]
     pub fn delay(&self) -> Duration {
-        delay_at(self.mark, Duration::from_millis(DELAY_MS.1))
+        delay_at(self.mark, Duration::from_millis(DELAY_MAX_MS))
     }
 
     /// Records that a reply from `server` is still arriving after it has `lasted` this long.
@@ -205,22 +215,25 @@ impl HedgePolicy {
     /// chunk so that its cache is warm; avoided servers come last.
     pub(crate) fn order(&mut self, source: &Source, now: Duration) -> Vec<usize> {
         let all = source.servers.len();
-        let count = if source.nearest == 0 { all } else { source.nearest.min(all) }.max(1);
-        let first = source.chunk.chunk.raw() as usize % count;
-        let mut order: Vec<usize> = (0..source.servers.len()).collect();
-        order.sort_by_cached_key(|position| {
-            let turn = if *position < count { (position + count - first) % count } else { *position };
-            let avoided = source.servers.get(*position).and_then(|at| self.avoided.get_mut(&at.server));
-            match avoided {
-                None => (1, turn),
-                Some(avoided) if now < avoided.until => (2, turn),
-                // Only this read probes the server.
+        let nearest = if source.nearest == 0 { all } else { source.nearest.min(all) }.max(1);
+        let preferred = source.chunk.chunk.raw() as usize % nearest;
+
+        let mut order: Vec<usize> = (0..all).collect();
+        order.sort_by_cached_key(|&position| {
+            let turn = if position < nearest { (position + nearest - preferred) % nearest } else { position };
+            let avoided =
+                source.servers.get(position).and_then(|placement| self.avoided.get_mut(&placement.server));
+            let rank = match avoided {
+                None => Rank::Healthy,
+                Some(avoided) if now < avoided.until => Rank::Avoided,
+                // Only this read probes the server. The others would all wait for it if it is still down.
                 Some(avoided) => {
                     avoided.pause = (avoided.pause * 2).min(AVOIDED_LONGEST);
                     avoided.until = now + avoided.pause;
-                    (0, turn)
+                    Rank::Probed
                 }
-            }
+            };
+            (rank, turn)
         });
         order
     }

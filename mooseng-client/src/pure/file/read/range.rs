@@ -43,9 +43,17 @@ pub enum RangeStep {
     Done(Bytes),
 }
 
+/// Whether a read asks one more copy.
+#[derive(Debug, Clone, Copy)]
+enum Hedge {
+    Now,
+    /// It first waits this long for the outstanding requests; with `None`, until they end.
+    NotYet(Option<Duration>),
+}
+
 /// A server that can be asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Holder {
+struct Candidate {
     position: usize,
     server: ServerId,
 }
@@ -53,7 +61,7 @@ struct Holder {
 /// A server with an outstanding request.
 #[derive(Debug)]
 struct Outstanding {
-    holder: Holder,
+    candidate: Candidate,
     since: Duration,
     overdue: bool,
 }
@@ -75,17 +83,17 @@ pub struct RangeRead {
     /// Ranges of the chunk that are still missing, in order.
     missing: Vec<(u64, u64)>,
     /// Servers to be asked in this round, the next one last.
-    queue: Vec<Holder>,
+    queue: Vec<Candidate>,
     /// Servers with outstanding requests, the latest last.
     outstanding: Vec<Outstanding>,
     /// The maximum number of concurrent requests.
-    at_once: usize,
+    requests_max: usize,
     /// Whether the copies are equal, so that the read may be hedged.
     may_hedge: bool,
     /// When to hedge, set once the reader starts waiting.
-    more_at: Option<Duration>,
+    hedge_at: Option<Duration>,
     /// Servers of this round whose copies are in doubt.
-    doubtful: Vec<Holder>,
+    in_doubt: Vec<Candidate>,
     /// The queue holds the servers with copies in doubt.
     last_resort: bool,
     rounds: u32,
@@ -126,10 +134,10 @@ impl RangeRead {
             missing: vec![(offset, offset + length)],
             queue: Vec::new(),
             outstanding: Vec::new(),
-            at_once: 1,
+            requests_max: 1,
             may_hedge: false,
-            more_at: None,
-            doubtful: Vec::new(),
+            hedge_at: None,
+            in_doubt: Vec::new(),
             last_resort: false,
             rounds: 0,
             may_recover: false,
@@ -169,85 +177,103 @@ impl RangeRead {
 
     /// Starts an attempt at everything that is missing, or at its first block.
     fn start(&mut self, source: &Source, hedging: &mut HedgePolicy, now: Duration) {
-        let first_block = |&(from, to): &(u64, u64)| (from, to.min((from + 1).next_multiple_of(BLOCK_SIZE)));
-        let block = self.missing.first().filter(|_| self.by_block).map(first_block);
+        let block = match self.missing.first() {
+            Some(&(from, to)) if self.by_block => {
+                Some((from, to.min((from + 1).next_multiple_of(BLOCK_SIZE))))
+            }
+            _ => None,
+        };
         self.block = block.map(|block| (block, source.clone()));
+
+        // If the copies may differ, readers that chose for themselves would see different data.
         let order =
             if source.in_order { (0..source.servers.len()).collect() } else { hedging.order(source, now) };
-        let holder =
-            |position: usize| Some(Holder { position, server: source.servers.get(position)?.server });
-        self.queue = order.into_iter().rev().filter_map(holder).collect();
+        let candidate =
+            |position: usize| Some(Candidate { position, server: source.servers.get(position)?.server });
+        self.queue = order.into_iter().rev().filter_map(candidate).collect();
+
         self.outstanding.clear();
-        self.at_once = 1;
-        self.more_at = None;
+        self.requests_max = 1;
+        self.hedge_at = None;
         self.may_hedge = !source.in_order;
-        self.doubtful.clear();
+        self.in_doubt.clear();
         self.last_resort = false;
         self.may_recover = false;
         self.busy = false;
         self.moved = false;
         self.found_damage = false;
         self.lost = None;
+
         let range = block.map_or((self.offset, self.length), |(from, to)| (from, to - from));
-        let code = source.code.filter(|_| !self.missing.is_empty());
+        let code = if self.missing.is_empty() { None } else { source.code };
         self.stripe =
             code.map(|code| StripeRead::new(code, source, range, hedging).with_pool(self.pool.clone()));
     }
 
     /// Returns the next step.
     pub fn next(&mut self, hedging: &mut HedgePolicy, now: Duration) -> Result<RangeStep, ClientError> {
-        if let Some(stripe) = &mut self.stripe {
-            return match stripe.next(hedging, now) {
-                // A retry waits for the connection, or a distant server would never be reached.
-                StripeStep::Request(request) => {
-                    Ok(RangeStep::Ask(ReadRequest { others: self.rounds == 1, ..request }))
-                }
-                StripeStep::Listen(wait) => Ok(RangeStep::Listen(wait)),
-                StripeStep::Done(bytes) => {
-                    let Some(((from, _), _)) = self.block else { return Ok(RangeStep::Done(bytes)) };
-                    let is_idle = stripe.is_idle();
-                    self.accept(from, &bytes, &[], u64::MAX);
-                    self.next_block(is_idle, hedging, now)
-                }
-                StripeStep::TooFew => self.again(now),
-            };
+        let Some(stripe) = &mut self.stripe else { return self.next_from_copies(hedging, now) };
+        match stripe.next(hedging, now) {
+            // A retry waits for the connection, or a distant server would never be reached.
+            StripeStep::Request(request) => {
+                Ok(RangeStep::Ask(ReadRequest { others: self.rounds == 1, ..request }))
+            }
+            StripeStep::Listen(wait) => Ok(RangeStep::Listen(wait)),
+            StripeStep::Done(bytes) => {
+                let Some(((from, _), _)) = self.block else { return Ok(RangeStep::Done(bytes)) };
+                let is_idle = stripe.is_idle();
+                self.accept(from, &bytes, &[], u64::MAX);
+                self.next_block(is_idle, hedging, now)
+            }
+            StripeStep::TooFew => self.end_round(now),
         }
-        let Some(missing) = self.missing.first().copied() else {
+    }
+
+    /// Returns the next step for a chunk that has full copies.
+    fn next_from_copies(
+        &mut self,
+        hedging: &mut HedgePolicy,
+        now: Duration,
+    ) -> Result<RangeStep, ClientError> {
+        let Some((missing_from, missing_to)) = self.missing.first().copied() else {
             return Ok(RangeStep::Done(self.take()));
         };
-        let (from, to) = self.block.as_ref().map_or(missing, |(block, _)| *block);
-        if from != missing.0 {
+        let (from, to) = self.block.as_ref().map_or((missing_from, missing_to), |(block, _)| *block);
+        let is_block_complete = from != missing_from;
+        if is_block_complete {
             return self.next_block(self.outstanding.is_empty(), hedging, now);
         }
-        if self.outstanding.len() >= self.at_once || (self.queue.is_empty() && !self.outstanding.is_empty()) {
-            if let Some(wait) = self.listen(hedging, now) {
-                return Ok(RangeStep::Listen(wait));
+
+        let must_wait = self.outstanding.len() >= self.requests_max
+            || (self.queue.is_empty() && !self.outstanding.is_empty());
+        if must_wait {
+            match self.decide_hedge(hedging, now) {
+                Hedge::NotYet(wait) => return Ok(RangeStep::Listen(wait)),
+                Hedge::Now => self.requests_max += 1,
             }
-            self.at_once += 1;
         }
-        let another_may_do = self.busy && self.rounds < ROUNDS_BEFORE_IN_DOUBT && now < self.until;
-        if self.queue.is_empty() && !another_may_do {
+
+        // A copy in doubt may lack data, so it is not read while a server that is only busy may still answer.
+        let awaits_busy_server = self.busy && self.rounds < ROUNDS_BEFORE_IN_DOUBT && now < self.until;
+        if self.queue.is_empty() && !awaits_busy_server {
             // These copies may differ, so try them one at a time in the masters' order.
-            self.doubtful.sort_by_key(|holder| std::cmp::Reverse(holder.position));
-            self.queue.append(&mut self.doubtful);
+            self.in_doubt.sort_by_key(|candidate| std::cmp::Reverse(candidate.position));
+            self.queue.append(&mut self.in_doubt);
             self.last_resort = true;
-            self.at_once = 1;
+            self.requests_max = 1;
         }
-        if let Some(holder) = self.queue.pop() {
-            self.outstanding.push(Outstanding { holder, since: now, overdue: false });
-            self.more_at = None;
-            let others = self.may_hedge && self.rounds == 1 && !self.queue.is_empty();
-            let whole = !self.last_resort;
-            return Ok(RangeStep::Ask(ReadRequest {
-                place: holder.position,
-                index: 0,
-                offset: from,
-                length: to - from,
-                whole,
-                others,
-            }));
-        }
-        self.again(now)
+
+        let Some(candidate) = self.queue.pop() else { return self.end_round(now) };
+        self.outstanding.push(Outstanding { candidate, since: now, overdue: false });
+        self.hedge_at = None;
+        Ok(RangeStep::Ask(ReadRequest {
+            place: candidate.position,
+            index: 0,
+            offset: from,
+            length: to - from,
+            whole: !self.last_resort,
+            others: self.may_hedge && self.rounds == 1 && !self.queue.is_empty(),
+        }))
     }
 
     /// Continues after one block. A late reply for it must not be mistaken for the next block's, so a new round starts
@@ -271,12 +297,15 @@ impl RangeRead {
     }
 
     /// Ends a round in which all servers have been tried.
-    fn again(&mut self, now: Duration) -> Result<RangeStep, ClientError> {
+    fn end_round(&mut self, now: Duration) -> Result<RangeStep, ClientError> {
+        // A server refuses a whole range for one damaged block, although the copies together may have every block.
         if self.found_damage && !std::mem::replace(&mut self.by_block, true) {
             return Ok(RangeStep::Again(Duration::ZERO));
         }
-        let failed_before =
-            std::mem::replace(&mut self.failed_layout, (!self.may_recover).then_some(self.layout));
+
+        // One failed round proves no loss, because the chunk may have moved. It takes a second one with the same servers.
+        let failed_before = self.failed_layout;
+        self.failed_layout = if self.may_recover { None } else { Some(self.layout) };
         let is_over = now >= self.until;
         if !self.may_recover && (failed_before == Some(self.layout) || is_over && !self.moved) {
             return Err(Unreadable::NoWholeCopy.into());
@@ -284,38 +313,47 @@ impl RangeRead {
         if is_over {
             return Err(Unreadable::NoAnswer.into());
         }
+
         let pause = self.pause;
         self.pause = (self.pause * 2).min(PAUSE_LONGEST);
         Ok(RangeStep::Again(pause))
     }
 
-    /// Returns how long to wait for outstanding requests, or `None` to hedge now.
-    fn listen(&mut self, hedging: &mut HedgePolicy, now: Duration) -> Option<Option<Duration>> {
-        let Some(next) = self.queue.last().filter(|_| self.may_hedge && !self.last_resort) else {
-            return Some(None);
-        };
+    /// Decides whether to ask the next copy while requests are outstanding.
+    fn decide_hedge(&mut self, hedging: &mut HedgePolicy, now: Duration) -> Hedge {
+        if !self.may_hedge || self.last_resort {
+            return Hedge::NotYet(None);
+        }
+        let Some(next) = self.queue.last() else { return Hedge::NotYet(None) };
+
         // A copy in another region is worth asking only once the wait exceeds its distance.
-        let delays = self.outstanding.iter().map(|outstanding| hedging.delay_of(outstanding.holder.server));
+        let delays =
+            self.outstanding.iter().map(|outstanding| hedging.delay_of(outstanding.candidate.server));
         let delay = delays.fold(hedging.delay_of(next.server), Duration::max);
-        let at = *self.more_at.get_or_insert(now + delay);
-        if now < at {
-            return Some(Some(at - now));
+        let hedge_at = *self.hedge_at.get_or_insert(now + delay);
+        if now < hedge_at {
+            return Hedge::NotYet(Some(hedge_at - now));
         }
-        let is_excused =
-            |outstanding: &Outstanding| hedging.is_excused(outstanding.holder.server, outstanding.since, now);
+
+        // On a slow link every reply is late, and a hedge would only add to the load.
+        let is_excused = |outstanding: &Outstanding| {
+            hedging.is_excused(outstanding.candidate.server, outstanding.since, now)
+        };
         if self.outstanding.iter().any(is_excused) {
-            self.more_at = Some(now + delay);
-            return Some(Some(delay));
+            self.hedge_at = Some(now + delay);
+            return Hedge::NotYet(Some(delay));
         }
+
         for outstanding in self.outstanding.iter_mut().filter(|outstanding| !outstanding.overdue) {
             outstanding.overdue = true;
-            hedging.overdue(outstanding.holder.server, now);
+            hedging.overdue(outstanding.candidate.server, now);
         }
+        // Without a budget, hedges would make servers that are all slow even slower.
         if hedging.spend() {
-            return None;
+            return Hedge::Now;
         }
-        self.more_at = Some(now + delay);
-        Some(Some(delay))
+        self.hedge_at = Some(now + delay);
+        Hedge::NotYet(Some(delay))
     }
 
     /// Applies the reply of the server at `position` of the source.
@@ -330,35 +368,36 @@ impl RangeRead {
             return;
         }
         let Some(at) =
-            self.outstanding.iter().position(|outstanding| outstanding.holder.position == position)
+            self.outstanding.iter().position(|outstanding| outstanding.candidate.position == position)
         else {
             return;
         };
-        let Outstanding { holder, since, overdue } = self.outstanding.remove(at);
+        let Outstanding { candidate, since, overdue } = self.outstanding.remove(at);
         match reply {
             ReadReply::Bytes { offset, bytes, damaged, copy_length } => {
+                // An overdue reply was counted as late already.
                 if overdue {
-                    hedging.responded(holder.server);
+                    hedging.responded(candidate.server);
                 } else {
-                    hedging.on_reply(holder.server, now.saturating_sub(since));
+                    hedging.on_reply(candidate.server, now.saturating_sub(since));
                 }
                 let first = self.missing.first().copied();
                 self.accept(offset, &bytes, &damaged, copy_length);
                 // Ask the same server for the other missing ranges, unless it could not supply all of this one.
                 if first != self.missing.first().copied() && damaged.is_empty() {
-                    self.queue.push(holder);
+                    self.queue.push(candidate);
                 }
             }
-            ReadReply::Fault(ChunkCause::InDoubt) => self.doubtful.push(holder),
+            ReadReply::Fault(ChunkCause::InDoubt) => self.in_doubt.push(candidate),
             ReadReply::Fault(cause) => {
                 self.may_recover |= is_transient(cause);
                 self.busy |= matches!(cause, ChunkCause::Busy | ChunkCause::Garbled);
                 if cause == ChunkCause::Interrupted {
-                    self.lost = Some(holder.server);
+                    self.lost = Some(candidate.server);
                 }
                 match cause {
-                    ChunkCause::Silent | ChunkCause::Unreachable => hedging.lost(holder.server, now),
-                    _ => hedging.responded(holder.server),
+                    ChunkCause::Silent | ChunkCause::Unreachable => hedging.lost(candidate.server, now),
+                    _ => hedging.responded(candidate.server),
                 }
             }
         }
@@ -370,6 +409,7 @@ impl RangeRead {
         self.lost
     }
 
+    /// Keeps the blocks of a reply that have passed verification. The others stay missing.
     fn accept(&mut self, offset: u64, bytes: &Bytes, damaged: &[u64], copy_length: u64) {
         let whole = self.missing == [(self.offset, self.offset + self.length)];
         let covers = offset == self.offset && bytes.len() as u64 == self.length;
@@ -381,29 +421,30 @@ impl RangeRead {
         if self.bytes.is_empty() {
             self.bytes = vec![0; self.length as usize];
         }
-        let have_to = offset + bytes.len() as u64;
-        let mut left = Vec::new();
+
+        let reply_end = offset + bytes.len() as u64;
+        let mut still_missing = Vec::new();
         for (from, to) in std::mem::take(&mut self.missing) {
-            let mut at = from;
-            while at < to {
-                let block = at / BLOCK_SIZE;
+            let mut start = from;
+            while start < to {
+                let block = start / BLOCK_SIZE;
                 let end = ((block + 1) * BLOCK_SIZE).min(to);
-                let good = !damaged.contains(&block) && at >= offset;
-                if good && end <= have_to {
-                    self.put(at, &bytes[(at - offset) as usize..(end - offset) as usize]);
-                } else if good && have_to >= copy_length {
+                let is_intact = !damaged.contains(&block) && start >= offset;
+                if is_intact && end <= reply_end {
+                    self.put(start, &bytes[(start - offset) as usize..(end - offset) as usize]);
+                } else if is_intact && reply_end >= copy_length {
                     // The copy ends within this block: zeros follow.
-                    let have = have_to.clamp(at, end);
-                    if have > at {
-                        self.put(at, &bytes[(at - offset) as usize..(have - offset) as usize]);
+                    let data_end = reply_end.clamp(start, end);
+                    if data_end > start {
+                        self.put(start, &bytes[(start - offset) as usize..(data_end - offset) as usize]);
                     }
                 } else {
-                    left.push((at, end));
+                    still_missing.push((start, end));
                 }
-                at = end;
+                start = end;
             }
         }
-        self.missing = joined(left);
+        self.missing = joined(still_missing);
     }
 
     fn put(&mut self, at: u64, bytes: &[u8]) {

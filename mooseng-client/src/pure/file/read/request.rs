@@ -50,18 +50,27 @@ impl ReadReply {
         copy_length: u64,
         range: (u64, u64),
     ) -> Self {
-        let (begins, bytes) = payload;
+        let (payload_start, bytes) = payload;
+        let (wanted_start, wanted_length) = range;
+
+        // A checksum is seeded with the replica and the block, so intact data from the wrong place fails too.
         let mut expected = checksums.iter();
-        let wrong = |(block, section): (u32, &[u8])| {
-            let right = expected.next() == Some(&checksum::of_section(copy, block, section));
-            (!right).then_some(u64::from(block))
-        };
-        let damaged = checksum::sections(begins, &bytes).filter_map(wrong).collect();
-        let end = (range.0 + range.1).min(begins + bytes.len() as u64);
+        let mut damaged = Vec::new();
+        for (block, section) in checksum::sections(payload_start, &bytes) {
+            if expected.next() != Some(&checksum::of_section(copy, block, section)) {
+                damaged.push(u64::from(block));
+            }
+        }
+
         // Trim the payload to the requested range.
-        let (offset, bytes) = match (begins <= range.0, range.0 <= end) {
-            (true, true) => (range.0, bytes.slice((range.0 - begins) as usize..(end - begins) as usize)),
-            _ => (begins, bytes),
+        let end = (wanted_start + wanted_length).min(payload_start + bytes.len() as u64);
+        let (offset, bytes) = if payload_start <= wanted_start && wanted_start <= end {
+            (
+                wanted_start,
+                bytes.slice((wanted_start - payload_start) as usize..(end - payload_start) as usize),
+            )
+        } else {
+            (payload_start, bytes)
         };
         Self::Bytes { offset, bytes, damaged, copy_length }
     }

@@ -311,19 +311,28 @@ impl WriteBuffer {
         had
     }
 
-    /// Discards a chunk's extents that are not being sent; with `appended`, only appended ones. Returns whether there
-    /// were any.
-    pub(crate) fn discard_chunk(&mut self, index: ChunkIndex, appended: bool) -> bool {
+    /// Discards a chunk's extents that are not being sent. Returns whether there were any.
+    pub(crate) fn discard_chunk(&mut self, index: ChunkIndex) -> bool {
+        self.discard_in_chunk(index, |_| true)
+    }
+
+    /// Like `discard_chunk`, for the extents that contain appended data.
+    pub(crate) fn discard_appended(&mut self, index: ChunkIndex) -> bool {
+        self.discard_in_chunk(index, |is_appended| is_appended)
+    }
+
+    /// `is_selected` learns whether an extent contains appended data.
+    fn discard_in_chunk(&mut self, index: ChunkIndex, is_selected: impl Fn(bool) -> bool) -> bool {
         let before = self.bytes;
         let inside = |at: u64| ChunkIndex::of_offset(at) == Some(index);
         let bytes = &mut self.bytes;
         self.dirty.retain(|at, extent| {
-            let keep = !inside(*at) || (appended && !extent.appended);
+            let keep = !inside(*at) || !is_selected(extent.appended);
             *bytes -= if keep { 0 } else { extent.data.len() };
             keep
         });
         self.in_flight.retain(|at, extent| {
-            let keep = !inside(*at) || extent.sending || (appended && !extent.appended);
+            let keep = !inside(*at) || extent.sending || !is_selected(extent.appended);
             *bytes -= if keep { 0 } else { extent.data.len() };
             keep
         });

@@ -147,7 +147,7 @@ impl Operation for BeginCopy {
         Step::Done(Ok(Some(CopyJob {
             write: send::begin_write(file, Piece::loose(self.offset, Bytes::new()), now),
             number: file.buffer.begin_copy(self.offset),
-            others: file.content.others(),
+            others: file.content.foreign_changes(),
         })))
     }
 }

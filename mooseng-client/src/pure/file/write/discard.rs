@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkCause, ChunkIndex};
 
-use super::lease::{Phase, Verdict, WriteLease};
+use super::lease::{FaultOutcome, Phase, WriteLease};
 use crate::pure::chunk::{Fault, Grant};
 use crate::pure::file::piece::Piece;
 use crate::pure::file::{File, LeaseKey};
@@ -48,9 +48,9 @@ pub(crate) fn hide_dropped(file: &mut File) {
 pub(crate) fn chain_failed(file: &mut File, key: LeaseKey, grant: &Grant, fault: Fault, now: Duration) {
     let Some(lease) = file.lease(key) else { return };
     match lease.failed(grant, fault, now) {
-        Verdict::Again => {}
-        Verdict::Full => give_up_chunk(file, key.index, fault.cause),
-        Verdict::NoWritableCopy => chunk_without_copies(file, key, fault.cause),
+        FaultOutcome::Again => {}
+        FaultOutcome::Full => give_up_chunk(file, key.index, fault.cause),
+        FaultOutcome::NoWritableCopy => chunk_without_copies(file, key, fault.cause),
     }
 }
 
@@ -72,7 +72,7 @@ fn give_up_chunk(file: &mut File, index: ChunkIndex, cause: ChunkCause) {
 
 /// Drops a chunk's unsent data and records the loss.
 fn lose_chunk(file: &mut File, index: ChunkIndex, loss: Loss) {
-    if file.buffer.discard_chunk(index, false) {
+    if file.buffer.discard_chunk(index) {
         file.losses.note(loss);
         hide_dropped(file);
     }
@@ -96,7 +96,7 @@ pub(crate) fn overdue_chunks(file: &mut File, now: Duration) {
             let key = LeaseKey { index, number: lease.number };
             chunk_without_copies(file, key, cause.unwrap_or(ChunkCause::Silent));
         }
-        if file.buffer.discard_chunk(index, false) {
+        if file.buffer.discard_chunk(index) {
             file.losses.note(cause.map_or(Loss::NoAnswer, Loss::Unwritable));
         }
 

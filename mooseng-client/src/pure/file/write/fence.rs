@@ -84,7 +84,7 @@ impl File {
     /// Returns how many changes of the content by other clients were observed.
     #[must_use]
     pub fn foreign_changes(&self) -> u64 {
-        self.content.others()
+        self.content.foreign_changes()
     }
 
     /// Returns the content version that an inline write requires, if the dirty data is subject to the check.
@@ -118,7 +118,7 @@ fn drop_uncommitted(file: &mut File, loss: Loss) {
 }
 
 fn has_conflict(file: &File) -> bool {
-    file.content.others() != file.fence.base
+    file.content.foreign_changes() != file.fence.base
 }
 
 /// Fences a chunk's old dirty data if the file has changed. Called when a new lease is granted.
@@ -127,7 +127,7 @@ pub(crate) fn check_chunk(file: &mut File, index: ChunkIndex) {
         return;
     }
     file.fence.rescue(file.buffer.overlay(index.start(), mooseng_types::CHUNK_SIZE));
-    file.buffer.discard_chunk(index, false);
+    file.buffer.discard_chunk(index);
     file.losses.note(Loss::Conflict);
     discard::hide_dropped(file);
 }

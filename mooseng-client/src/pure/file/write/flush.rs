@@ -11,7 +11,7 @@ use super::steps::sync::{self, Need};
 use super::steps::{Progress, earliest, send};
 use super::{gap, gather};
 use crate::ClientError;
-use crate::pure::file::{Action, File, Operation, Step, WriteLease};
+use crate::pure::file::{Action, File, LeaseKey, Operation, Step, WriteLease};
 
 /// The background operation that sends full pieces until none is left.
 #[derive(Debug, Clone, Copy)]
@@ -21,26 +21,28 @@ impl Operation for SendFull {
     type Output = ();
 
     fn next(&mut self, file: &mut File, now: Duration) -> Step<()> {
-        SendAhead(Take::Full).next(file, now)
+        SendAhead { which: Take::Full }.next(file, now)
     }
 }
 
 /// A background operation that sends pieces of one kind until none is left.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SendAhead(Take);
+pub(crate) struct SendAhead {
+    which: Take,
+}
 
 impl SendAhead {
     /// Sends full pieces.
-    pub(crate) const FULL: Self = Self(Take::Full);
+    pub(crate) const FULL: Self = Self { which: Take::Full };
 
     /// Whether this operation sends only full pieces.
     pub(crate) fn is_stream(self) -> bool {
-        self.0 == Take::Full
+        self.which == Take::Full
     }
 
     /// Whether a piece waits that this operation could send.
     pub(crate) fn has_work(self, file: &File) -> bool {
-        file.has_servers() && !file.buffer.waiting_chunks(self.0).is_empty()
+        file.has_servers() && !file.buffer.waiting_chunks(self.which).is_empty()
     }
 }
 
@@ -52,12 +54,12 @@ impl Operation for SendAhead {
         if let Progress::Do(action) = commit::complete_encoded_chunk(file, now) {
             return Step::Do(action);
         }
-        if let Some(action) = acquire::step_ahead(file, self.0, now) {
+        if let Some(action) = acquire::step_ahead(file, self.which, now) {
             return Step::Do(action);
         }
-        match send::next_step(file, self.0, IfReleasing::Wait, now) {
+        match send::next_step(file, self.which, IfReleasing::Wait, now) {
             Progress::Do(Action::Write(mut job)) => {
-                gather::add_pieces(file, &mut job, self.0);
+                gather::add_pieces(file, &mut job, self.which);
                 Step::Do(Action::Write(job))
             }
             Progress::Do(action) => Step::Do(action),
@@ -69,21 +71,44 @@ impl Operation for SendAhead {
 /// Sends all earlier writes to the chunkservers and commits them; with `durable`, also syncs them to disk.
 #[derive(Debug, Clone)]
 pub struct Flush {
-    mark: u64,
+    /// The number of the last write that the flush covers. Waiting for later ones could take forever.
+    last_write: u64,
     durable: bool,
     begun: Duration,
     until: Duration,
     /// What to sync and commit; determined once everything is sent.
-    targets: Option<Vec<(ChunkIndex, u64, u64)>>,
+    targets: Option<Vec<FlushTarget>>,
     has_committed: bool,
-    only_send: bool,
-    commits: bool,
+    last_stage: Stage,
     /// Chunks after this one are skipped.
-    last: Option<ChunkIndex>,
+    last_chunk: Option<ChunkIndex>,
     /// The length of the file when the flush began.
     size: u64,
     /// Chunks after this one hold only later writes.
     last_written: Option<ChunkIndex>,
+}
+
+/// The stages of a flush, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Send,
+    Sync,
+    Commit,
+}
+
+/// The changes under one lease that a flush must sync and commit.
+#[derive(Debug, Clone, Copy)]
+struct FlushTarget {
+    lease: LeaseKey,
+    /// The number of the last one.
+    last_change: u64,
+}
+
+impl FlushTarget {
+    /// Returns the lease, unless it has ended.
+    fn lease_in(self, file: &File) -> Option<&WriteLease> {
+        file.leases.get(&self.lease.index).filter(|lease| lease.number == self.lease.number)
+    }
 }
 
 impl Flush {
@@ -93,15 +118,14 @@ impl Flush {
         let durable = durable && file.options.durable;
         let until = now + file.options.patience;
         Self {
-            mark: file.buffer.last_write(),
+            last_write: file.buffer.last_write(),
             durable,
             begun: now,
             until,
             targets: None,
             has_committed: false,
-            only_send: false,
-            commits: true,
-            last: None,
+            last_stage: Stage::Commit,
+            last_chunk: None,
             size: file.size,
             last_written: gap::last_written_chunk(file),
         }
@@ -110,133 +134,159 @@ impl Flush {
     /// A flush without a commit, to free space in the write buffer.
     #[must_use]
     pub fn only_send(file: &File, now: Duration) -> Self {
-        Self { only_send: true, ..Self::new(file, false, now) }
+        Self { last_stage: Stage::Send, ..Self::new(file, false, now) }
     }
 
     /// A flush that sends and syncs.
     pub(super) fn without_commit(file: &File, now: Duration) -> Self {
-        Self { commits: false, ..Self::new(file, true, now) }
+        Self { last_stage: Stage::Sync, ..Self::new(file, true, now) }
     }
 
     /// A durable flush of the chunks up to `last`.
     pub(crate) fn through(file: &File, last: ChunkIndex, now: Duration) -> Self {
-        Self { last: Some(last), ..Self::new(file, true, now) }
+        Self { last_chunk: Some(last), ..Self::new(file, true, now) }
     }
 
     /// Returns the operation with which other threads can send this flush's pieces.
     pub(crate) fn sender(&self) -> SendAhead {
-        SendAhead(self.extents())
+        SendAhead { which: self.extents() }
     }
 
     fn extents(&self) -> Take {
-        match self.last {
-            _ if self.only_send => Take::ForSpace(self.mark),
-            Some(last) => Take::Through(last, self.mark),
-            None => Take::UpTo(self.mark),
+        match self.last_chunk {
+            _ if self.last_stage == Stage::Send => Take::ForSpace(self.last_write),
+            Some(last) => Take::Through(last, self.last_write),
+            None => Take::UpTo(self.last_write),
         }
     }
 
     fn covers(&self, index: ChunkIndex) -> bool {
-        self.last.is_none_or(|last| index <= last) && Some(index) <= self.last_written
+        self.last_chunk.is_none_or(|last| index <= last) && Some(index) <= self.last_written
     }
 
     fn is_sent(&self, file: &File) -> bool {
-        match self.last {
-            Some(last) => file.buffer.is_clean_through(last, self.mark),
-            None => file.buffer.is_clean_up_to(self.mark),
+        match self.last_chunk {
+            Some(last) => file.buffer.is_clean_through(last, self.last_write),
+            None => file.buffer.is_clean_up_to(self.last_write),
         }
     }
 
     /// Returns how many further threads could sync other chunks, each with a clone of this operation.
     #[must_use]
     pub fn helpers(&self, file: &File) -> usize {
-        let Some(targets) = self.targets.as_ref().filter(|_| self.durable) else { return 0 };
-        let open = |(index, number, target): &&(ChunkIndex, u64, u64)| {
-            file.leases
-                .get(index)
-                .is_some_and(|lease| lease.number == *number && lease.synced < *target && !lease.syncing)
+        if !self.durable {
+            return 0;
+        }
+        let awaits_sync = |target: &&FlushTarget| {
+            target.lease_in(file).is_some_and(|lease| lease.synced < target.last_change && !lease.syncing)
         };
-        targets.iter().filter(open).count()
+        self.targets().iter().filter(awaits_sync).count()
     }
 
+    fn targets(&self) -> &[FlushTarget] {
+        self.targets.as_deref().unwrap_or_default()
+    }
+
+    /// Sends the covered writes. Returns `Ready` once all are acknowledged.
     fn send(&self, file: &mut File, now: Duration) -> Progress {
         if self.is_sent(file) {
             return Progress::Ready;
         }
-        match send::inline_step(file, self.mark) {
+        match send::inline_step(file, self.last_write) {
             Progress::Ready => {}
             other => return other,
         }
+
         let which = self.extents();
         match send::next_step(file, which, IfReleasing::Wait, now) {
             Progress::Do(Action::Write(mut job)) => {
                 gather::add_pieces(file, &mut job, which);
-                job.sync = self.durable && gather::may_sync_with(file, &job, self.mark);
+                // The last write of a chunk may carry its sync, which saves a round trip.
+                job.sync = self.durable && gather::may_sync_with(file, &job, self.last_write);
                 Progress::Do(Action::Write(job))
             }
             // The remaining extents may still grow.
-            Progress::Ready if self.only_send && !file.buffer.is_sending() => Progress::Ready,
+            Progress::Ready if self.last_stage == Stage::Send && !file.buffer.is_sending() => Progress::Ready,
             // Other operations are sending the rest.
             Progress::Ready if !self.is_sent(file) => Progress::Wait(None),
             other => other,
         }
     }
 
+    /// Syncs the chains. A flush that is not durable only checks that they still have the data.
     fn sync(&mut self, file: &mut File, now: Duration) -> Progress {
+        // The targets are fixed once, or a program that keeps writing would never let the flush end.
         if self.targets.is_none() {
-            let target = |(index, lease): (&ChunkIndex, &WriteLease)| (*index, lease.number, lease.confirmed);
-            self.targets =
-                Some(file.leases.iter().filter(|(index, _)| self.covers(**index)).map(target).collect());
+            let covered = file.leases.iter().filter(|(index, _)| self.covers(**index));
+            let targets = covered.map(|(&index, lease)| FlushTarget {
+                lease: LeaseKey { index, number: lease.number },
+                last_change: lease.confirmed,
+            });
+            self.targets = Some(targets.collect());
         }
-        let targets = self.targets.as_deref().unwrap_or_default();
-        let mut wait = None;
-        let mut waiting = false;
-        for (index, number, target) in targets {
-            if file.leases.get(index).is_none_or(|lease| lease.number != *number) {
-                // The lease was synced when it was released; if it was lost, the loss is already recorded.
-                continue;
-            }
+
+        let mut must_wait = false;
+        let mut poll_at = None;
+        for target in self.targets() {
+            // The lease was synced when it was released; if it was lost, the loss is already recorded.
+            let Some(lease) = target.lease_in(file) else { continue };
             // Shards and new ranges of a patch are committed only from disk. A commit of some would leave gaps.
-            let needs_disks = |lease: &WriteLease| lease.code().is_some() || lease.awaits_sync();
-            let need = match self.durable || file.leases.get(index).is_some_and(needs_disks) {
-                true => Need::Disks { up_to: *target },
+            let need = if self.durable || lease.code().is_some() || lease.awaits_sync() {
+                Need::Disks { up_to: target.last_change }
+            } else {
                 // The call must report any loss that happened before it.
-                false => Need::Intact { since: self.begun },
+                Need::Intact { since: self.begun }
             };
-            match sync::next_step(file, *index, need, now) {
+            match sync::next_step(file, target.lease.index, need, now) {
                 Progress::Ready => {}
                 Progress::Do(action) => return Progress::Do(action),
                 Progress::Wait(until) => {
-                    waiting = true;
-                    wait = earliest(wait, until);
+                    must_wait = true;
+                    poll_at = earliest(poll_at, until);
                 }
             }
         }
-        if waiting { Progress::Wait(wait) } else { Progress::Ready }
+        if must_wait { Progress::Wait(poll_at) } else { Progress::Ready }
     }
 
+    /// Commits the targets. Returns `Ready` once the masters have them all.
     fn commit(&mut self, file: &mut File, now: Duration) -> Progress {
-        let targets = self.targets.as_deref().unwrap_or_default();
-        let known = targets.iter().all(|(index, number, target)| {
-            file.leases.get(index).is_none_or(|lease| lease.number != *number || lease.committed >= *target)
-        });
+        let is_committed = |target: &FlushTarget| {
+            target.lease_in(file).is_none_or(|lease| lease.committed >= target.last_change)
+        };
         // One more commit step covers length and time changes that involve no chunk.
-        if known && self.has_committed {
+        if self.has_committed && self.targets().iter().all(is_committed) {
             return Progress::Ready;
         }
+
         // A later chunk would extend the file over those that are not sent yet.
-        let is_partial = self.last.is_some() || file.leases.keys().any(|index| !self.covers(*index));
+        let is_partial = self.last_chunk.is_some() || file.leases.keys().any(|index| !self.covers(*index));
         let mut progress = if is_partial {
-            let chunks: Vec<ChunkIndex> = targets.iter().map(|(index, ..)| *index).collect();
+            let chunks: Vec<ChunkIndex> = self.targets().iter().map(|target| target.lease.index).collect();
             commit::next_step(file, Some(&chunks), AfterCommit::KeepLeases, now)
         } else {
             commit::next_step(file, None, AfterCommit::KeepLeases, now)
         };
+        // Without this, other clients could read zeros in place of a later write that is still in flight.
         if let Progress::Do(Action::Commit(job)) = &mut progress {
             gap::end_before_gap(file, job, self.size);
         }
         self.has_committed |= !matches!(progress, Progress::Wait(_));
         progress
+    }
+
+    /// Returns the next step of the first stage that is not complete.
+    fn advance(&mut self, file: &mut File, now: Duration) -> Progress {
+        match self.send(file, now) {
+            Progress::Ready if self.last_stage != Stage::Send => {}
+            other => return other,
+        }
+        // For `fsync` the sync precedes the commit. Otherwise a power cut could leave the new length without its data.
+        match self.sync(file, now) {
+            Progress::Ready if self.last_stage != Stage::Sync => {}
+            other => return other,
+        }
+        self.commit(file, now)
     }
 }
 
@@ -244,15 +294,7 @@ impl Operation for Flush {
     type Output = ();
 
     fn next(&mut self, file: &mut File, now: Duration) -> Step<()> {
-        let progress = match self.send(file, now) {
-            Progress::Ready if self.only_send => Progress::Ready,
-            Progress::Ready => match self.sync(file, now) {
-                Progress::Ready if self.commits => self.commit(file, now),
-                other => other,
-            },
-            other => other,
-        };
-        match progress {
+        match self.advance(file, now) {
             Progress::Ready => Step::Done(Ok(())),
             Progress::Do(action) => Step::Do(action),
             Progress::Wait(_) if now >= self.until => {

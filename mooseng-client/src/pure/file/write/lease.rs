@@ -20,12 +20,12 @@ use mooseng_types::{
     Attributes, ByteRanges, CHUNK_SIZE, ChunkCause, ChunkId, ChunkVersion, Code, ServerId, invariant,
 };
 
-pub(crate) use self::faults::Verdict;
+pub(crate) use self::faults::FaultOutcome;
 pub use self::space::ChainReport;
 use self::space::Shortage;
 use super::block_log::BlockLog;
 use super::failures::FailureHistory;
-use crate::pure::chunk::{Grant, Granted, Placement};
+use crate::pure::chunk::{Grant, Granted};
 use crate::pure::file::action::{GrantParams, Prepare};
 use crate::pure::file::erasure::patch::Patch;
 use crate::pure::file::erasure::pieces::{Pieces, Writable};
@@ -117,7 +117,7 @@ pub(crate) struct WriteLease {
     full: BTreeSet<ServerId>,
     shortage: Shortage,
     /// The number of observed changes by other clients when the lease was granted.
-    pub(crate) others: u64,
+    pub(crate) foreign_changes: u64,
     /// Set if the chunk is a patch.
     pub(crate) patch: Option<Patch>,
     pub(crate) blocks: BlockLog,
@@ -165,7 +165,7 @@ impl WriteLease {
             interrupted: BTreeSet::new(),
             full: BTreeSet::new(),
             shortage: Shortage::None,
-            others: 0,
+            foreign_changes: 0,
             patch: None,
             blocks: BlockLog::default(),
             pieces: Pieces::default(),
@@ -281,66 +281,37 @@ impl WriteLease {
     /// Applies a grant from the masters.
     pub(crate) fn granted(&mut self, granted: Granted<Attributes>) -> GrantEffect {
         let Granted { mut grant, valid_length, inline, fresh, below, .. } = granted;
-        let continues = self.grant.as_ref().is_some_and(|last| {
-            let last = &last.chunk;
-            let new = &grant.chunk;
-            // Each lease increments the version, so a gap means that another client may have had the chunk.
-            last.chunk == new.chunk && (new.version == last.version || new.version == last.version.next())
-        });
-        self.patch = match (self.patch.take().filter(|_| continues), below) {
-            (Some(mut patch), Some(below)) => {
+        let continues = self.is_continued_by(&grant);
+        self.patch = match (self.patch.take(), below) {
+            (Some(mut patch), Some(below)) if continues => {
                 patch.resume(below);
                 Some(patch)
             }
             (_, below) => below.map(Patch::new),
         };
-        let arrival = if continues {
-            GrantEffect::Continues
-        } else {
-            let lost = self.is_at_risk();
-            self.deferred = 0;
-            self.last_commit = None;
-            self.is_commit_outdated = true;
-            self.confirmed = 0;
-            self.synced = 0;
-            self.committed = 0;
-            self.acked_end = 0;
-            self.adopted = None;
-            self.prepared = false;
-            self.pieces = Pieces::default();
-            self.interrupted.clear();
-            self.given_up.clear();
-            self.blocks.drop_punches();
-            GrantEffect::Reset { lost }
-        };
+        let effect = if continues { GrantEffect::Continues } else { self.start_over() };
         if self.copies == Copies::Ending {
             self.copies = Copies::Identical;
         }
+
         self.fresh = fresh;
         self.fill = inline.filter(|content| !content.is_empty());
-        // An interrupted copy may have lost a truncation that no acknowledged write followed, so repeat it.
-        if !self.prepared || self.confirmed == 0 {
-            self.prepared = false;
-            self.prepare.clear();
-            self.cut = Some(valid_length).filter(|length| !fresh && *length < CHUNK_SIZE);
-            self.prepare.extend(self.cut.map(Prepare::Cut));
-            self.prepare.extend(self.fill.clone().map(Prepare::Fill));
-        } else {
-            // Data committed meanwhile is part of the file.
-            self.cut = self.cut.map(|_| valid_length).filter(|length| *length < CHUNK_SIZE);
-        }
+        self.plan_preparation(valid_length);
         if grant.parts.is_some() && !self.is_newest(grant.chunk.identity()) {
             // Adopting a version changes the shards, so they must be synced again.
             self.synced = 0;
         }
+
         // Raising the version takes a request of its own: together with a refused one that did take effect, it would
         // leave a gap.
         let lacks_fence = std::mem::take(&mut self.must_fence) && self.is_newest(grant.chunk.identity());
         let lacks_space = self.shortage_remains(&grant);
-        let is_given_up = |at: &&mut Placement| self.given_up.contains(&at.server);
-        for at in grant.servers.iter_mut().filter(is_given_up) {
-            at.address.clear();
+        for placement in &mut grant.servers {
+            if self.given_up.contains(&placement.server) {
+                placement.address.clear();
+            }
         }
+
         self.grant = Some(Arc::new(grant));
         self.phase = Phase::Preparing { running: false };
         self.become_ready();
@@ -348,7 +319,52 @@ impl WriteLease {
             self.params.renew |= lacks_fence;
             self.phase = Phase::Wanted;
         }
-        arrival
+        effect
+    }
+
+    /// Whether a grant directly follows the last. Each lease increments the version, so a gap means that another client
+    /// may have had the chunk.
+    fn is_continued_by(&self, grant: &Grant) -> bool {
+        let Some(last) = &self.grant else { return false };
+        let last = &last.chunk;
+        let new = &grant.chunk;
+        last.chunk == new.chunk && (new.version == last.version || new.version == last.version.next())
+    }
+
+    /// Forgets the writes under earlier grants.
+    fn start_over(&mut self) -> GrantEffect {
+        let lost = self.is_at_risk();
+        self.deferred = 0;
+        self.last_commit = None;
+        self.is_commit_outdated = true;
+        self.confirmed = 0;
+        self.synced = 0;
+        self.committed = 0;
+        self.acked_end = 0;
+        self.adopted = None;
+        self.prepared = false;
+        self.pieces = Pieces::default();
+        self.interrupted.clear();
+        self.given_up.clear();
+        self.blocks.drop_punches();
+        GrantEffect::Reset { lost }
+    }
+
+    /// Decides what the copies need before the first write. `valid_length` is the committed length of the chunk.
+    fn plan_preparation(&mut self, valid_length: u64) {
+        let may_have_excess = valid_length < CHUNK_SIZE;
+        // An interrupted copy may have lost a truncation that no acknowledged write followed, so repeat it.
+        if !self.prepared || self.confirmed == 0 {
+            self.prepared = false;
+            self.prepare.clear();
+            // Without the truncation, an earlier writer's uncommitted bytes would appear once the file grows over them.
+            self.cut = if may_have_excess && !self.fresh { Some(valid_length) } else { None };
+            self.prepare.extend(self.cut.map(Prepare::Cut));
+            self.prepare.extend(self.fill.clone().map(Prepare::Fill));
+        } else {
+            // Data committed meanwhile is part of the file.
+            self.cut = if may_have_excess && self.cut.is_some() { Some(valid_length) } else { None };
+        }
     }
 
     fn become_ready(&mut self) {

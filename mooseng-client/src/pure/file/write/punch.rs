@@ -102,7 +102,7 @@ impl Punch {
                 continue;
             }
             if file.buffer.is_empty() {
-                file.fence.dirtied(file.content.others());
+                file.fence.dirtied(file.content.foreign_changes());
             }
             if !file.buffer.punch(range.start, self.zeros.slice(..(end - range.start) as usize)) {
                 return;

@@ -13,7 +13,7 @@ use crate::pure::writeback::op::{DelegatedOp, OpKind};
 
 /// Whether a queued operation may be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+pub(super) enum SendStatus {
     /// It may, until this program loses a lock.
     MadeBy(Program),
     /// It is dropped or diverted, unless the batch in flight applies it.
@@ -24,7 +24,7 @@ pub(super) enum Standing {
     Dropped,
 }
 
-impl Standing {
+impl SendStatus {
     fn may_be_of(self, program: Program) -> bool {
         matches!(self, Self::MadeBy(author) if author.may_be(program))
     }
@@ -63,11 +63,11 @@ impl<T> OpQueue<T> {
         cache: &mut MetaCache,
         now: Duration,
     ) -> bool {
-        let is_hit = |standing: &&mut Standing| programs.iter().any(|program| standing.may_be_of(*program));
-        for standing in self.standings.iter_mut().filter(is_hit) {
-            *standing = Standing::Fenced;
+        let is_hit = |standing: &&mut SendStatus| programs.iter().any(|program| standing.may_be_of(*program));
+        for standing in self.send_statuses.iter_mut().filter(is_hit) {
+            *standing = SendStatus::Fenced;
         }
-        let has_any = self.standings.contains(&Standing::Fenced);
+        let has_any = self.send_statuses.contains(&SendStatus::Fenced);
         // A call in progress must not be queued behind the fence.
         self.synchronous_until = now + SYNCHRONOUS_FOR;
         self.drop_fenced(cache, now);
@@ -76,14 +76,14 @@ impl<T> OpQueue<T> {
 
     /// Returns the user of each queued operation. A batch has the first ones.
     pub(crate) fn users(&self) -> impl Iterator<Item = Option<u32>> {
-        self.standings
+        self.send_statuses
             .iter()
-            .map(|standing| if let Standing::MadeBy(program) = standing { program.uid } else { None })
+            .map(|standing| if let SendStatus::MadeBy(program) = standing { program.uid } else { None })
     }
 
     /// Whether a queued operation may be this program's.
     pub(crate) fn has_ops_of(&self, program: Program) -> bool {
-        self.standings.iter().any(|standing| standing.may_be_of(program))
+        self.send_statuses.iter().any(|standing| standing.may_be_of(program))
     }
 
     /// Drops the fenced operations; the next `fsync` of what they concerned fails. A new file goes to `lost+found`
@@ -92,12 +92,13 @@ impl<T> OpQueue<T> {
         if self.is_in_flight() {
             return;
         }
-        if self.standings.contains(&Standing::Fenced) {
+        if self.send_statuses.contains(&SendStatus::Fenced) {
             self.reject_fenced();
             self.synchronous_until = now + SYNCHRONOUS_FOR;
             cache.new_epoch();
         }
-        let dropped = self.standings.iter().take_while(|standing| **standing == Standing::Dropped).count();
+        let dropped =
+            self.send_statuses.iter().take_while(|standing| **standing == SendStatus::Dropped).count();
         if dropped > 0 {
             self.end(dropped, now);
         }
@@ -105,7 +106,7 @@ impl<T> OpQueue<T> {
 
     fn reject_fenced(&mut self) {
         let fenced: Vec<usize> =
-            (0..self.waiting.len()).filter(|at| self.standings[*at] == Standing::Fenced).collect();
+            (0..self.waiting.len()).filter(|at| self.send_statuses[*at] == SendStatus::Fenced).collect();
         let removes = |change: &&DelegatedOp| matches!(change.what, OpKind::Remove { .. });
         let changes = fenced.iter().map(|at| &self.waiting[*at]);
         let removed: BTreeSet<InodeId> = changes.filter(removes).map(|change| change.inode).collect();
@@ -119,9 +120,9 @@ impl<T> OpQueue<T> {
             match change.diverted(InodeId::LOST_AND_FOUND) {
                 Some(diverted) if is_kept => {
                     self.waiting[at] = diverted;
-                    self.standings[at] = Standing::Diverted;
+                    self.send_statuses[at] = SendStatus::Diverted;
                 }
-                _ => self.standings[at] = Standing::Dropped,
+                _ => self.send_statuses[at] = SendStatus::Dropped,
             }
         }
         self.measure();

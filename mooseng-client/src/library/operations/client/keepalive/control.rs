@@ -32,6 +32,9 @@ const DOUBLINGS_MAX: u32 = 2;
 /// How often a pending call checks whether the leader has changed.
 const SLICE: Duration = Duration::from_millis(50);
 
+/// The kind of the last push, with which the reader reports the end of the connection.
+const CONNECTION_ENDED: u16 = 0;
+
 /// A connection for pushes from a master. The client keeps one to each master, because any may become leader.
 pub(super) struct Control {
     pub(super) address: String,
@@ -201,17 +204,18 @@ fn connect(
 ) -> ConnectOutcome {
     let events = events.clone();
     let watch = Arc::clone(masters.watch());
-    let hear_quotas = masters.quota_listener();
+    let on_quota_notice = masters.quota_listener();
     // The reader's thread owns `on_push`, so any panic there drops the guard.
     let guard = PanicGuard::new(Arc::clone(masters.failure()));
     let on_push = move |kind, body: Bytes| match kind {
         _ if guard.has_failed() => {}
-        0 => events.push(Event::ConnectionEnded),
+        CONNECTION_ENDED => events.push(Event::ConnectionEnded),
+        // `Recall` asks for the write lease of a chunk, and `Forget` for leases on inodes.
         pb::Recall::KIND => write_recalls.handle(body),
         pb::Forget::KIND => recalls.handle(body),
         pb::LockNotice::KIND => locks.notice(body),
         pb::QuotaNotice::KIND => {
-            hear_quotas(body);
+            on_quota_notice(body);
             events.push(Event::CommitDue);
         }
         pb::LeaderChanged::KIND => {
@@ -239,7 +243,7 @@ fn connect(
             }
             channel.connect(&mux);
             masters.watch().add_link(address, reply.master_number, &mux);
-            masters.reached(address, &reply, masters.now().saturating_sub(begun));
+            masters.note_connected(address, &reply, masters.now().saturating_sub(begun));
             // All cells share one view of the network.
             let is_root = caller.hello.cell == 0;
             ConnectOutcome::Connected(mux, if is_root { PathExchange::with(&caller, &reply) } else { None })

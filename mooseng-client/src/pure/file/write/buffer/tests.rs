@@ -170,6 +170,6 @@ fn appended_data_is_tracked_separately() {
     let mut buffer = WriteBuffer::default();
     buffer.write(0, b"placed", false);
     buffer.write(1000, b"appended", true);
-    assert!(buffer.discard_chunk(ChunkIndex::from_raw(0), true));
+    assert!(buffer.discard_appended(ChunkIndex::from_raw(0)));
     assert_eq!((buffer.bytes(), buffer.dirty_end()), (6, 6));
 }

@@ -8,12 +8,11 @@ use mooseng_types::{ChunkCause, Code, ServerId};
 use super::{Copies, Phase, Shortage, WriteLease};
 use crate::pure::chunk::{Fault, Grant};
 use crate::pure::file::action::Prepare;
-use crate::pure::file::erasure::patch::Patch;
 use crate::pure::file::write::failures::{FailureHistory, GRACE};
 
 /// The consequence of a fault for the failed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum FaultOutcome {
     /// Retry, at the time and under the grant that the lease specifies.
     Again,
     /// The disks are full, so the data cannot be stored.
@@ -24,8 +23,8 @@ pub(crate) enum Verdict {
 
 impl WriteLease {
     /// Handles a failed request under `grant`. Failures under an older grant are ignored.
-    pub(crate) fn failed(&mut self, grant: &Grant, fault: Fault, now: Duration) -> Verdict {
-        let verdict = self.apply_fault(grant, fault, now);
+    pub(crate) fn failed(&mut self, grant: &Grant, fault: Fault, now: Duration) -> FaultOutcome {
+        let outcome = self.apply_fault(grant, fault, now);
         // A request without a reply may still be in the network. If its repetition took another path under the same
         // version, it could arrive last, and undo later writes.
         let is_unanswered = matches!(fault.cause, ChunkCause::Silent | ChunkCause::Unreachable);
@@ -35,16 +34,16 @@ impl WriteLease {
                 self.phase = Phase::Wanted;
             }
         }
-        verdict
+        outcome
     }
 
-    fn apply_fault(&mut self, grant: &Grant, fault: Fault, now: Duration) -> Verdict {
+    fn apply_fault(&mut self, grant: &Grant, fault: Fault, now: Duration) -> FaultOutcome {
         let first = grant.servers.first().map(|placement| placement.server);
         let server =
             fault.server.filter(|server| grant.servers.iter().any(|at| at.server == *server)).or(first);
         // Failures during a grant request are ignored too: a second request would yield yet another grant.
         if !self.is_newest(grant.chunk.identity()) || self.phase == Phase::Granting {
-            return Verdict::Again;
+            return FaultOutcome::Again;
         }
         if let Phase::Preparing { running } = &mut self.phase {
             *running = false;
@@ -52,7 +51,7 @@ impl WriteLease {
         self.failures.pause(now, fault.cause);
         let Some(server) = server else {
             self.phase = Phase::Wanted;
-            return Verdict::Again;
+            return FaultOutcome::Again;
         };
         if let Some(code) = grant.code() {
             return self.shard_failed(code, server, fault.cause, now);
@@ -60,13 +59,13 @@ impl WriteLease {
         match fault.cause {
             ChunkCause::Full if self.confirmed > 0 || self.adopted.is_some() || !self.fresh => {
                 if self.ask_for_space(server, now) {
-                    return Verdict::Again;
+                    return FaultOutcome::Again;
                 }
                 self.failures = FailureHistory::default();
                 if grant.servers.len() > 1 {
                     self.copies = Copies::Diverged;
                 }
-                return Verdict::Full;
+                return FaultOutcome::Full;
             }
             ChunkCause::Full => {
                 self.note_full(server);
@@ -75,7 +74,7 @@ impl WriteLease {
             ChunkCause::Damaged | ChunkCause::NoCopy | ChunkCause::Stale
                 if grant.servers.len() == 1 && self.failures.lasts(now) >= GRACE =>
             {
-                return Verdict::NoWritableCopy;
+                return FaultOutcome::NoWritableCopy;
             }
             ChunkCause::Fenced | ChunkCause::TokenExpired | ChunkCause::TokenInvalid => {
                 // A sealed copy refuses the version of a lease that is still held.
@@ -100,7 +99,7 @@ impl WriteLease {
             }
             _ => self.exclude(server),
         }
-        Verdict::Again
+        FaultOutcome::Again
     }
 
     /// Handles a copy that may have lost unsynced data. It is excluded only after another copy has accepted a request,
@@ -134,16 +133,22 @@ impl WriteLease {
     }
 
     /// Handles a failed shard request. As many servers may fail as there are parity shards.
-    fn shard_failed(&mut self, code: Code, server: ServerId, cause: ChunkCause, now: Duration) -> Verdict {
+    fn shard_failed(
+        &mut self,
+        code: Code,
+        server: ServerId,
+        cause: ChunkCause,
+        now: Duration,
+    ) -> FaultOutcome {
         let is_transient = match cause {
             ChunkCause::Fenced | ChunkCause::TokenExpired | ChunkCause::TokenInvalid => {
                 self.phase = Phase::Wanted;
-                return Verdict::Again;
+                return FaultOutcome::Again;
             }
             ChunkCause::Interrupted if !self.is_unsynced() => {
                 self.params.renew = true;
                 self.phase = Phase::Wanted;
-                return Verdict::Again;
+                return FaultOutcome::Again;
             }
             ChunkCause::Busy
             | ChunkCause::Garbled
@@ -154,15 +159,15 @@ impl WriteLease {
         };
         let has_capacity = self.given_up.len() < usize::from(code.parity());
         if is_transient && !(self.failures.grace_is_over(server, cause, now, self.timers) && has_capacity) {
-            Verdict::Again
+            FaultOutcome::Again
         } else if has_capacity {
             self.given_up.insert(server);
             self.exclude(server);
-            Verdict::Again
+            FaultOutcome::Again
         } else if cause == ChunkCause::Full && self.ask_for_space(server, now) {
-            Verdict::Again
+            FaultOutcome::Again
         } else {
-            Verdict::NoWritableCopy
+            FaultOutcome::NoWritableCopy
         }
     }
 

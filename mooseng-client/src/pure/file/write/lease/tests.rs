@@ -3,8 +3,7 @@
 use mooseng_types::{ChunkCause, ChunkId};
 
 use super::*;
-use crate::pure::chunk::PIECE_SIZE;
-use crate::pure::chunk::{ChunkRef, Fault, GrantedShards};
+use crate::pure::chunk::{ChunkRef, Fault, GrantedShards, PIECE_SIZE, Placement};
 
 const MIB: usize = 1 << 20;
 
@@ -35,7 +34,7 @@ fn encoded_chunk_tolerates_parity_count_of_failures() {
         lease.failed(&grant, fault, Duration::ZERO)
     };
     for (version, server) in [(2, 3), (3, 5)] {
-        assert_eq!(fails(&mut lease, server), Verdict::Again);
+        assert_eq!(fails(&mut lease, server), FaultOutcome::Again);
         assert_eq!(lease.begin_grant().failed, [ServerId::from_raw(server)]);
         assert_eq!(lease.granted(granted(version)), GrantEffect::Continues);
     }
@@ -46,7 +45,7 @@ fn encoded_chunk_tolerates_parity_count_of_failures() {
         (lease.writable(PIECE_SIZE, 9), lease.writable(PIECE_SIZE + 9, 9)),
         (Writable::Last, Writable::Never)
     );
-    assert_eq!(fails(&mut lease, 1), Verdict::NoWritableCopy);
+    assert_eq!(fails(&mut lease, 1), FaultOutcome::NoWritableCopy);
 }
 
 #[test]
@@ -70,7 +69,7 @@ fn silent_server_is_kept_while_it_may_have_the_only_intact_copy() {
         lease.confirm(version, Duration::ZERO);
         lease.interrupted.insert(id(copies));
         let fault = Fault { server: Some(id(1)), cause: ChunkCause::Silent };
-        assert_eq!(lease.failed(&grant, fault, Duration::ZERO), Verdict::Again);
+        assert_eq!(lease.failed(&grant, fault, Duration::ZERO), FaultOutcome::Again);
         lease.begin_grant().failed
     };
     assert_eq!(excluded(2), []);
