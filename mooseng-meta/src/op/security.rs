@@ -48,9 +48,8 @@ pub(crate) fn set_key(tables: &mut Tables, key: SharedKey, is_revoked: bool) {
 pub(crate) fn add_authority(tables: &mut Tables, authority: &Authority, after: u64) -> Result<(), FsError> {
     let security = &mut tables.security;
     let is_known = security.authorities.iter().any(|known| known.certificate == authority.certificate);
-    if authority.bytes() > AUTHORITY_BYTES_MAX {
-        return Err(FsError::Invalid);
-    } else if authority.certificate.is_empty() || authority.sealed_key.is_empty() {
+    let is_incomplete = authority.certificate.is_empty() || authority.sealed_key.is_empty();
+    if authority.bytes() > AUTHORITY_BYTES_MAX || is_incomplete {
         return Err(FsError::Invalid);
     } else if security.issuer() != after || is_known {
         return Err(FsError::Exists);

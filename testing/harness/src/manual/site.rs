@@ -26,6 +26,7 @@ create-missing = false
 [output.html]
 additional-css = ["site.css"]
 no-section-label = true
+smart-punctuation = false
 print.enable = false
 playground.runnable = false
 "#;
@@ -162,7 +163,7 @@ fn with_diagrams(root: &Path, file: &Path, text: &str) -> Result<String> {
         let name = format!("{}-{count}.svg", file.file_stem().unwrap_or_default().display());
         write(&file.with_file_name(&name), &svg)?;
         result.push_str(&text[copied..range.start]);
-        result.push_str(&format!("![A diagram of the steps below]({name})"));
+        result.push_str(&format!("![Diagram]({name})"));
         copied = range.end;
     }
     result.push_str(&text[copied..]);
