@@ -4,7 +4,6 @@
 
 mod chunk_queries;
 mod queries;
-mod unreleased;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 

@@ -155,8 +155,8 @@ impl CellReports {
 impl CellReports {
     /// Whether `cell` has the present state of `source` with all its data. An acknowledgement alone does not show that.
     pub(crate) fn can_replace(&self, cell: CellId, source: &MetaState, now: Duration) -> bool {
-        let base = source.snapshots().subscriber(cell).and_then(|subscriber| subscriber.base);
-        source.is_caught_up(cell)
+        let base = source.cuts().snapshots().subscriber(cell).and_then(|subscriber| subscriber.base);
+        source.cells().is_caught_up(cell)
             && base.is_some_and(|base| self.can_read(cell, (source.cell(), base.raw()), now))
     }
 

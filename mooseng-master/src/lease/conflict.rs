@@ -63,6 +63,7 @@ impl<'a> Access<'a> {
         let now = self.now;
         let may_be_inherited = self.leases.awaits_inherited(now.mono)
             && state
+                .namespace()
                 .attributes(directory)
                 .is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
         let leased = self.check(directory, may_be_inherited, FileKind::Directory);
@@ -104,7 +105,7 @@ impl<'a> Access<'a> {
                 if delegate
                     && leased
                     && attr.nlink > 0
-                    && !self.state.is_read_only()
+                    && !self.state.cells().is_read_only()
                     && !attr.is_in_snapshot() =>
             {
                 self.leases.delegate(by, attr.inode, wanted, self.now.mono)
@@ -117,7 +118,8 @@ impl<'a> Access<'a> {
     fn check(&mut self, inode: InodeId, may_be_inherited: bool, kind: FileKind) -> bool {
         if kind == FileKind::Directory && self.state.format_version() >= FormatVersion::SITES {
             let state = self.state;
-            let is_large = || state.attributes(inode).is_ok_and(|attr| attr.size >= LARGE_DIRECTORY);
+            let is_large =
+                || state.namespace().attributes(inode).is_ok_and(|attr| attr.size >= LARGE_DIRECTORY);
             self.leases.downgrade_directory(inode, self.by, self.now.mono, is_large);
         }
         if self.state.format_version() >= FormatVersion::DELEGATIONS {
@@ -147,7 +149,7 @@ impl LeaseTable {
         let first_from = |from: InodeId| self.holders.range(from..).next().map(|(inode, _)| *inode);
         let start = InodeId::of_cell(state.cell(), FIRST_COUNT).map(next_page).and_then(first_from);
         let pages = std::iter::successors(start, |at| first_from(next_page(*at)).filter(|next| next > at));
-        let removed = pages.filter(|first| !state.is_in_snapshot(*first));
+        let removed = pages.filter(|first| !state.trees().is_in_snapshot(*first));
         removed
             .flat_map(|first| self.holders.range(first..next_page(first)).map(|(inode, _)| *inode))
             .collect()
@@ -250,10 +252,10 @@ mod tests {
         let mut root = state_of(CellId::ROOT);
         let mut cell = state_of(CellId::from_raw(2));
         apply(&mut root, ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([7; 16]), copies: 2 });
-        let rows = cell.rows_to_inherit(&root);
+        let rows = cell.cells().rows_to_inherit(&root);
         apply(&mut cell, InheritCommand::Rows { from: RootPosition { epoch: 1, index: 2 }, rows });
         let settings = root.settings().unwrap();
-        let directory = root.root_directory_from(InodeId::ROOT).unwrap();
+        let directory = root.cells().root_directory_from(InodeId::ROOT).unwrap();
         apply(
             &mut cell,
             InheritCommand::Bootstrap {
@@ -270,7 +272,7 @@ mod tests {
         let session = SessionId::from_raw(1);
         let now = Now { mono: Duration::from_millis(1), wall: TimeNs::from_raw(1) };
         assert_eq!([1, 2].map(|epoch| leases.resumed(session, epoch, now.mono)), [false, true]);
-        let attr = cell.attributes(cell.cell().root()).unwrap();
+        let attr = cell.namespace().attributes(cell.cell().root()).unwrap();
         Access::new(&mut leases, &cell, Some(session), now).attributes(&attr, true)
     }
 

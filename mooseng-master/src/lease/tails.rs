@@ -74,7 +74,7 @@ pub(crate) struct Tails {
 
 impl Tails {
     fn recover(&mut self, state: &MetaState, inode: InodeId) -> Option<TailWait> {
-        let tail = (inode, state.tails().get(&inode)?.opened);
+        let tail = (inode, state.session_table().tails().get(&inode)?.opened);
         Some(TailWait { tail, progress: self.recoveries.entry(tail).or_default().progress })
     }
 
@@ -86,7 +86,7 @@ impl Tails {
         by: Option<SessionId>,
         waits: &mut Waits,
     ) {
-        let holder = || state.chunk(state.tails().get(&inode)?.chunk)?.lease;
+        let holder = || state.chunk(state.session_table().tails().get(&inode)?.chunk)?.lease;
         if by.is_none() || holder() != by {
             waits.tails.extend(self.recover(state, inode));
         }
@@ -142,11 +142,11 @@ impl Tails {
 
     /// Ends the recoveries that a change of these chunks has made unnecessary, and begins those of ended leases.
     pub(crate) fn chunks_changed(&mut self, state: &MetaState, chunks: &[ChunkId]) {
-        if state.tails().is_empty() {
+        if state.session_table().tails().is_empty() {
             return self.recoveries.clear();
         }
         for (chunk, row) in chunks.iter().filter_map(|chunk| Some((*chunk, state.chunk(*chunk)?))) {
-            let tail = state.tails().get(&row.inode);
+            let tail = state.session_table().tails().get(&row.inode);
             let closed = (row.inode, 0)..(row.inode, tail.map_or(u64::MAX, |tail| tail.opened));
             self.recoveries.extract_if(closed, |_, _| true).for_each(drop);
             if row.lease.is_none() && tail.is_some_and(|tail| tail.chunk == chunk) {
@@ -176,8 +176,9 @@ impl Tails {
 
     /// Records that a server has no copy of a chunk.
     pub(crate) fn denied(&mut self, state: &MetaState, chunk: ChunkId, server: ServerId) {
-        let is_of_chunk =
-            |(inode, _): &TailId| state.tails().get(inode).is_some_and(|tail| tail.chunk == chunk);
+        let is_of_chunk = |(inode, _): &TailId| {
+            state.session_table().tails().get(inode).is_some_and(|tail| tail.chunk == chunk)
+        };
         // Most reports of lost copies confirm deletions, and need no lookup.
         if self.recoveries.is_empty() {
             return;
@@ -211,13 +212,17 @@ impl Tails {
         let mut steps = Vec::new();
         if now >= self.next_sweep.0 {
             let (_, old) = std::mem::replace(&mut self.next_sweep, (now + AGE_MAX, state.applied_index()));
-            for (inode, _) in state.tails().iter().filter(|(_, tail)| tail.opened <= old) {
+            for (inode, _) in state.session_table().tails().iter().filter(|(_, tail)| tail.opened <= old) {
                 self.recover(state, *inode);
             }
         }
         self.recoveries.retain(|&(inode, opened), recovery| {
-            let Some(chunk) =
-                state.tails().get(&inode).filter(|tail| tail.opened == opened).map(|tail| tail.chunk)
+            let Some(chunk) = state
+                .session_table()
+                .tails()
+                .get(&inode)
+                .filter(|tail| tail.opened == opened)
+                .map(|tail| tail.chunk)
             else {
                 return false;
             };

@@ -110,13 +110,14 @@ pub(crate) struct Arbiter {
 
 /// Returns the holders that conflict with a lock, if all of them are lapsed.
 fn lapsed_holders(state: &MetaState, held: &LockTable, lock: &Lock) -> Vec<SessionId> {
-    let lapsed = |lock: Lock| state.session_lapsed_at(lock.owner.session).map(|_| lock.owner.session);
+    let lapsed =
+        |lock: Lock| state.session_table().session_lapsed_at(lock.owner.session).map(|_| lock.owner.session);
     held.conflicts(lock).map(lapsed).collect::<Option<_>>().unwrap_or_default()
 }
 
 impl Contended {
     fn is_fencing(&mut self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
-        if !state.has_unfenced_chunks(inode) {
+        if !state.session_table().has_unfenced_chunks(inode) {
             self.fencing_since = None;
             return false;
         }
@@ -147,7 +148,7 @@ impl Arbiter {
     ) -> Result<Verdict, FsError> {
         let session = lock.owner.session;
         let empty = FileLocks::default();
-        let file = state.locks().file(inode).unwrap_or(&empty);
+        let file = state.session_table().locks().file(inode).unwrap_or(&empty);
         let place = if let Ask::Wait(ticket) = ask { Some((ticket, lock.owner)) } else { None };
         if file.delegate == Some(session) {
             if let Some(place) = place {
@@ -208,7 +209,7 @@ impl Arbiter {
             let all = (owner, InodeId::from_raw(0), 0)..=(owner, InodeId::from_raw(u64::MAX), u64::MAX);
             let conflicts = self.waiters.range(all).filter_map(|(&(_, inode, ticket), _)| {
                 let waiter = self.files.get(&inode)?.queue.get(ticket, owner)?;
-                Some(state.locks().file(inode)?.table.conflicts(&waiter.lock))
+                Some(state.session_table().locks().file(inode)?.table.conflicts(&waiter.lock))
             });
             conflicts.flatten().map(|held| held.owner).collect()
         };
@@ -232,7 +233,7 @@ impl Arbiter {
         let waiters =
             self.waiters_of(inode).filter(|waiter| waiter.lock.owner.session == request.session).count();
         waiters == 1
-            && !state.locks().holds(request.session, inode)
+            && !state.session_table().locks().holds(request.session, inode)
             && self.standbys.enter(request, inode, ticket, now)
     }
 
@@ -242,10 +243,13 @@ impl Arbiter {
         let Some(contended) = self.files.get_mut(&inode) else {
             return;
         };
-        let Some(file) = state.locks().file(inode) else {
+        let Some(file) = state.session_table().locks().file(inode) else {
             return;
         };
-        if !self.standbys.has_file(inode) || file.delegate.is_some() || state.has_unfenced_chunks(inode) {
+        if !self.standbys.has_file(inode)
+            || file.delegate.is_some()
+            || state.session_table().has_unfenced_chunks(inode)
+        {
             return;
         }
         let mut held = file.table.clone();
@@ -295,10 +299,11 @@ impl Arbiter {
         to: SessionId,
         now: Duration,
     ) -> bool {
-        !state.is_read_only()
-            && state.locks().usage(to).delegations < DELEGATIONS_MAX
+        !state.cells().is_read_only()
+            && state.session_table().locks().usage(to).delegations < DELEGATIONS_MAX
             && self.users.get(&inode).is_none_or(|user| now >= user.shared_until)
             && state
+                .session_table()
                 .locks()
                 .file(inode)
                 .is_none_or(|file| file.table.owners().all(|owner| owner.session == to))
@@ -317,9 +322,9 @@ impl Arbiter {
             return Vec::new();
         };
         let empty = FileLocks::default();
-        let file = state.locks().file(inode).unwrap_or(&empty);
+        let file = state.session_table().locks().file(inode).unwrap_or(&empty);
         let mut signals = Vec::new();
-        let is_lapsed = |session| state.session_lapsed_at(session).is_some();
+        let is_lapsed = |session| state.session_table().session_lapsed_at(session).is_some();
         for waiter in contended.queue.iter() {
             let delegate = file.delegate.filter(|delegate| *delegate != waiter.lock.owner.session);
             for holder in lapsed_holders(state, &file.table, &waiter.lock).into_iter().chain(delegate) {
@@ -327,7 +332,8 @@ impl Arbiter {
             }
         }
         contended.obstacles.retain(|holder, _| {
-            file.delegate == Some(*holder) || (is_lapsed(*holder) && state.locks().holds(*holder, inode))
+            file.delegate == Some(*holder)
+                || (is_lapsed(*holder) && state.session_table().locks().holds(*holder, inode))
         });
         for (&holder, signalled) in &mut contended.obstacles {
             if signalled.is_none_or(|at| now >= at + REPEAT_EVERY) && (may_propose || !is_lapsed(holder)) {

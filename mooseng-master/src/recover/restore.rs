@@ -63,7 +63,8 @@ pub fn finish_restore(config: &Config) -> anyhow::Result<()> {
 /// Unseals the CA of the stopped master of `config`.
 pub fn authority(config: &Config) -> anyhow::Result<Authority> {
     with_directory(config, |config, opened| {
-        let stored = opened.root.0.security().authorities.first().context("the cluster has no CA")?;
+        let stored =
+            opened.root.0.access().security().authorities.first().context("the cluster has no CA")?;
         Ok(Authority::unseal(&stored.sealed_key, config.secret.bytes())?)
     })
 }

@@ -88,7 +88,11 @@ fn check_recovered(config: &Config, id: MasterId) {
     let Opened { id: now, root: (state, recovered), .. } = open_undamaged(config, &SystemEntropy).unwrap();
     assert_eq!(now, id);
     assert_eq!(state.membership(), &Membership { epoch: 2, members: vec![member(id)] });
-    assert_eq!(state.sessions().len(), 2, "entries that were not known to be committed count too");
+    assert_eq!(
+        state.session_table().sessions().len(),
+        2,
+        "entries that were not known to be committed count too"
+    );
     assert_eq!((state.applied_index(), state.base()), (6, (6, 1 << 32)));
     let hard_state = HardState { term: 1 << 32, vote: 0, commit: 6 };
     assert_eq!(recovered, Recovered { hard_state, purged: (6, 1 << 32), entries: vec![] });

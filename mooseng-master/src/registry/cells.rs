@@ -116,7 +116,7 @@ impl Registry {
         &'a self,
         state: &'a MetaState,
     ) -> impl Iterator<Item = (ServerId, &'a KnownServer)> {
-        self.iter().filter(|(_, server)| state.stores_in(&server.place.region))
+        self.iter().filter(|(_, server)| state.cells().stores_in(&server.place.region))
     }
 
     /// Returns the used and the total bytes of a cell's chunkservers; `None` unless the free space of every disk is known. A
@@ -145,7 +145,9 @@ impl Registry {
         leave_out: &[ServerId],
     ) -> Vec<Candidate<'_>> {
         let mut candidates = self.candidates(now, leave_out);
-        candidates.retain(|candidate| state.stores_in(candidate.region) && state.admits(candidate.server));
+        candidates.retain(|candidate| {
+            state.cells().stores_in(candidate.region) && state.cells().admits(candidate.server)
+        });
         candidates
     }
 }

@@ -71,9 +71,9 @@ impl Credentials {
 
     /// Keeps a certificate for recording, if it is its node's newest.
     pub(crate) fn queue_for_recording(&mut self, state: &MetaState, seen: NodeCertificate) {
-        let is_news = |known: Option<&NodeCertificate>| is_newer(state.security(), &seen, known);
+        let is_news = |known: Option<&NodeCertificate>| is_newer(state.access().security(), &seen, known);
         let waiting = self.unrecorded.get(&seen.node);
-        if is_news(state.node_certificates().get(&seen.node))
+        if is_news(state.access().node_certificates().get(&seen.node))
             && is_news(waiting)
             && (waiting.is_some() || self.unrecorded.len() < UNRECORDED_MAX)
         {
@@ -91,12 +91,12 @@ impl Credentials {
         if self.unrecorded.is_empty() {
             return Vec::new();
         }
-        let security = state.security();
-        let authorities = fingerprints(state.security());
+        let security = state.access().security();
+        let authorities = fingerprints(state.access().security());
         self.unrecorded.retain(|node, seen| {
             seen.expires >= forget_before(now)
                 && authorities.contains(&seen.authority)
-                && is_newer(security, seen, state.node_certificates().get(node))
+                && is_newer(security, seen, state.access().node_certificates().get(node))
         });
         self.unrecorded.values().take(limit).cloned().collect()
     }

@@ -18,7 +18,7 @@ impl Registry {
         row: &ChunkRow,
         now: Duration,
     ) -> Option<ExtentSource> {
-        self.stack_source([vec![(chunk, row.clone())], state.bases_of(row)].concat(), now)
+        self.stack_source([vec![(chunk, row.clone())], state.shared_chunks().bases_of(row)].concat(), now)
     }
 
     /// Like [`Self::extent_source`], given a chunk and all those underneath it.

@@ -46,7 +46,7 @@ impl Registry {
         let servers: Vec<&KnownServer> =
             self.of_cell(state).map(|(_, server)| server).filter(counts).collect();
         // Without a server for each shard, chunks stay in full copies.
-        let goal = state.across_regions(if goal.copies().len() > servers.len() {
+        let goal = state.goals().across_regions(if goal.copies().len() > servers.len() {
             goal.while_written()
         } else {
             goal

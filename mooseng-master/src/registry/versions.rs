@@ -233,7 +233,12 @@ impl NodeVersions {
     fn note_sessions(&self, survey: &mut Survey, group: &Group, sessions: Option<&Sessions>) {
         let own = group.config().levels;
         // A dead mount must not delay an upgrade for the whole reclaim time.
-        for row in group.state().sessions().iter().filter(|row| group.state().session_is_active(row.session))
+        for row in group
+            .state()
+            .session_table()
+            .sessions()
+            .iter()
+            .filter(|row| group.state().session_table().session_is_active(row.session))
         {
             let levels = self.levels(sessions.and_then(|sessions| sessions.conn(row.session)));
             survey.add_node(own, levels, || format!("{} (client, session {})", row.name, row.session));

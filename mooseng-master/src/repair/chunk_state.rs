@@ -87,20 +87,21 @@ impl<'a> Inspector<'a> {
         let code = row.layout.code();
         let has_shards =
             code.is_some() || goal.code().is_some() || replicas.iter().any(|(_, index, _)| *index > 0);
-        let patch = state.patch_over(chunk, &row).map(|(_, patch)| patch);
+        let patch = state.chunk_table().patch_over(chunk, &row).map(|(_, patch)| patch);
         let rule = state.regions().protection();
         let shards = || {
-            let mut view = shard_view(registry, state.home_region(), ledger, chunk, &row, goal, &replicas);
+            let mut view =
+                shard_view(registry, state.cells().home_region(), ledger, chunk, &row, goal, &replicas);
             if let Some(rule) = rule {
                 view.apply_protection(rule, registry);
             }
             if let Some(patch) = &patch {
                 view.is_patched_now = !patch.is_quiet();
                 // Once the file is no longer changing, the chunk is merged with a large patch, or for another code.
-                let is_due = view.wanted != code || state.merge_pays(patch);
-                view.wanted.take_if(|_| is_due && state.is_idle(row.inode, now));
+                let is_due = view.wanted != code || state.shared_chunks().merge_pays(patch);
+                view.wanted.take_if(|_| is_due && state.goals().is_idle(row.inode, now));
             }
-            if state.is_layout_pinned(&row) {
+            if state.cuts().is_layout_pinned(&row) {
                 view.wanted = code;
             }
             view
@@ -160,7 +161,7 @@ impl<'a> Inspector<'a> {
         view: &mut ChunkView,
     ) {
         let registry = self.registry;
-        let home = self.state.home_region();
+        let home = self.state.cells().home_region();
         let rule = self.state.regions().protection();
         let drained: Vec<_> =
             reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
@@ -193,9 +194,13 @@ impl<'a> Inspector<'a> {
         // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
         // the masters may have been rolled back, and its file may still exist somewhere.
         // A chunk of another cell is never touched, unless the cell map records that cell's removal.
-        let is_own = state.has_issued(chunk) || state.cell_map().was_removed(chunk.cell());
+        let is_own = state.chunk_table().has_issued(chunk) || state.cell_map().was_removed(chunk.cell());
         // The copies of a reserved id wait for its commit or the end of its reservation, which both mark it.
-        if replicas.is_empty() || !is_own || state.is_dead(chunk) || state.is_reserved(chunk) {
+        if replicas.is_empty()
+            || !is_own
+            || state.chunk_table().is_dead(chunk)
+            || state.chunk_table().is_reserved(chunk)
+        {
             return ChunkState::Nothing;
         }
         let serving =
@@ -214,7 +219,7 @@ pub(crate) fn holes_to_confirm(state: &MetaState, row: &ChunkRow) -> ByteRanges 
 /// to the floor, which makes all other copies stale.
 fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView) {
     let committed = view.committed;
-    let floor = state.next_version(chunk, view.committed);
+    let floor = state.timelines().next_version(chunk, view.committed);
     if floor.raw() - committed.raw() <= 1 {
         return;
     }
@@ -237,7 +242,8 @@ fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView)
         || !view.moves.inside.is_empty();
     let is_urgent =
         listed.iter().any(is_lost) && (needs_repair || listed.iter().min() != listed.iter().max());
-    let may_overwrite = !state.timeline().holds_deletions && listed.iter().chain(&unlisted).any(is_lost);
+    let may_overwrite =
+        !state.timelines().timeline().holds_deletions && listed.iter().chain(&unlisted).any(is_lost);
     view.differs |= !listed.is_empty() && !view.leased && (may_be_repeated || is_urgent || may_overwrite);
 }
 

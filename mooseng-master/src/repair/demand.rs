@@ -49,15 +49,15 @@ impl Inspector<'_> {
     /// Returns the demand on a chunk.
     pub(crate) fn demand(self, chunk: ChunkId, row: &ChunkRow) -> Demand {
         let Self { state, ledger, now, .. } = self;
-        if !state.may_have_other_holders(row) {
-            return Demand::of(Vec::from_iter(state.goal_for(row, now)));
+        if !state.goals().may_have_other_holders(row) {
+            return Demand::of(Vec::from_iter(state.goals().goal_for(row, now)));
         }
-        let (mut classes, more) = state.holder_classes(chunk, row, &[], HOLDERS_AT_ONCE, now);
+        let (mut classes, more) = state.goals().holder_classes(chunk, row, &[], HOLDERS_AT_ONCE, now);
         let needs_scan = !more.is_empty();
         if needs_scan && let Some(scanned) = ledger.holder_scans.result(chunk) {
             classes.extend(scanned);
         }
-        Demand { needs_scan, ..Demand::of(state.goals_of_holders(row, &classes, now)) }
+        Demand { needs_scan, ..Demand::of(state.goals().goals_of_holders(row, &classes, now)) }
     }
 
     /// Returns those of `servers` that the class of one holder asks for, and its number of copies. Returns `None` unless
@@ -69,7 +69,7 @@ impl Inspector<'_> {
         servers: &[ServerId],
     ) -> Option<(Vec<ServerId>, usize)> {
         let (class, state) =
-            self.ledger.mixed.contains(chunk).then(|| self.state.class_in_use(file, self.now))??;
+            self.ledger.mixed.contains(chunk).then(|| self.state.goals().class_in_use(file, self.now))??;
         let goal = Some(class.goal(state).while_written())
             .filter(|goal| !goal.copies().iter().any(LabelExpression::is_any))?;
         let is_wanted = |id: &ServerId| {

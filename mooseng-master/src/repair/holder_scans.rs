@@ -64,7 +64,7 @@ impl HolderScans {
     pub(crate) fn step(&mut self, state: &MetaState, limit: usize, now: TimeNs) -> Option<ChunkId> {
         let Scan { chunk, cursor, mut found } = self.running.take().or_else(|| self.begin())?;
         if let Some(row) = state.chunk(chunk) {
-            let (more, cursor) = state.holder_classes(chunk, &row, &cursor, limit, now);
+            let (more, cursor) = state.goals().holder_classes(chunk, &row, &cursor, limit, now);
             found.extend(&more);
             if !cursor.is_empty() {
                 self.running = Some(Scan { chunk, cursor, found });

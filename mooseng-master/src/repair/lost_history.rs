@@ -85,17 +85,17 @@ impl Inspector<'_> {
 
     /// Finds the successor of a patch, if a lost history has deleted the patch or the chunk underneath it.
     fn follow_merge(self, patch: ChunkId, row: &ChunkRow) -> Option<Step> {
-        let (successor, versions) = self.state.lost_merge(patch, row)?;
+        let (successor, versions) = self.state.shared_chunks().lost_merge(patch, row)?;
         let merged = self.present(successor).filter(|(.., copy)| versions.contains(&copy.version));
         let servers: BTreeSet<ServerId> = merged.map(|(server, ..)| server).collect();
         let is_whole = self.exists(patch, row)
-            && self.state.bases_of(row).iter().all(|(base, row)| self.exists(*base, row));
+            && self.state.shared_chunks().bases_of(row).iter().all(|(base, row)| self.exists(*base, row));
         (!servers.is_empty() && !is_whole).then(|| Step::FollowMerge(servers.into_iter().collect()))
     }
 
     /// Finds the replicas of a chunk that have lost versions.
     fn search_versions(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
-        let lost = self.state.lost_versions(chunk, row);
+        let lost = self.state.timelines().lost_versions(chunk, row);
         if lost.is_empty() || row.lease.is_some() {
             return None;
         }
@@ -115,7 +115,10 @@ impl Inspector<'_> {
                 newer.iter().filter(|replica| replica.1 == 0).map(|replica| replica.2.version).max()?;
             let has_newest = newer.iter().filter(is_listed).any(|replica| replica.2.version == version);
             let is_noted = (row.holes.is_empty() || row.is_shared())
-                && self.state.is_changed_file(self.state.position_of(chunk, row).0);
+                && self
+                    .state
+                    .timelines()
+                    .is_changed_file(self.state.shared_chunks().position_of(chunk, row).0);
             let is_done = has_newest && (is_noted || self.never_changes(row));
             return if is_done { None } else { adopt_copies(&newer, version).map(Search::Next) };
         }
@@ -125,7 +128,7 @@ impl Inspector<'_> {
 
         let versions: BTreeSet<ChunkVersion> = newer.iter().map(|replica| replica.2.version).collect();
         let step = versions.into_iter().rev().find_map(|version| match adopt_copies(&newer, version) {
-            Some(step) if !self.state.has_new_patch(chunk, row) => Some(step),
+            Some(step) if !self.state.timelines().has_new_patch(chunk, row) => Some(step),
             _ => self.adopt_shards(chunk, row, &newer, version),
         })?;
         if self.may_return(chunk, row) {
@@ -141,8 +144,8 @@ impl Inspector<'_> {
     /// Returns what must precede the adoption of a converted chunk, which would replace its patch. A chunk that a lost
     /// history has shared was converted without the patch, which its versions show.
     fn secure_patch(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
-        let (patch, over) = self.state.patch_over(chunk, row)?;
-        if self.state.has_new_patch(chunk, row) {
+        let (patch, over) = self.state.chunk_table().patch_over(chunk, row)?;
+        if self.state.timelines().has_new_patch(chunk, row) {
             return None;
         }
         if self.present(chunk).any(|(.., copy)| is_unmerged(copy.version)) || self.exists(patch, &over) {
@@ -154,8 +157,8 @@ impl Inspector<'_> {
     /// Whether the servers have deleted the backup's patch over a chunk. After a merge, the old shards may outlast it.
     fn has_lost_patch(self, chunk: ChunkId, row: &ChunkRow) -> bool {
         let has_reported = |(server, _)| self.ledger.availabilities.of(server) == Availability::Serving;
-        self.state.patch_over(chunk, row).is_some_and(|(patch, over)| {
-            !self.state.has_new_patch(chunk, row)
+        self.state.chunk_table().patch_over(chunk, row).is_some_and(|(patch, over)| {
+            !self.state.timelines().has_new_patch(chunk, row)
                 && self.registry.replicas(patch).is_empty()
                 && over.layout.replicas(patch).all(has_reported)
         })
@@ -196,7 +199,7 @@ impl Inspector<'_> {
         let is_unchanged = row.layout.code().is_none()
             && row.below.is_none()
             && version == row.committed.next()
-            && u64::from(chunk_length) == self.state.copy_length(row);
+            && u64::from(chunk_length) == self.state.chunk_table().copy_length(row);
         Some(Step::Adopt(Adoption { version, layout, is_changed: !is_unchanged }))
     }
 }

@@ -98,7 +98,7 @@ impl Inspector<'_> {
     }
 
     fn has_several_hosts(self) -> bool {
-        let home = self.state.home_region();
+        let home = self.state.cells().home_region();
         let staying =
             self.registry.iter().filter(|(_, server)| server.mode_for(home) != ServerMode::Draining);
         let mut hosts = staying.map(|(_, server)| server.location().host);
@@ -210,7 +210,7 @@ impl Inspector<'_> {
         has_arrived: impl Fn(ServerId) -> bool,
         allows: impl Fn(ServerId, ServerId) -> bool,
     ) -> Separation {
-        let home = self.state.home_region();
+        let home = self.state.cells().home_region();
         let mut targets = Vec::new();
         for (id, server) in self.registry.iter() {
             if server.mode_for(home) == ServerMode::Normal && spread.admits(id) {

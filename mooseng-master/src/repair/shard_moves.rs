@@ -153,7 +153,7 @@ impl Mover<'_> {
             }
             takes_data(rule, &server.place.region) && room.has(&server.place.region)
         };
-        server.mode_for(state.home_region()) == ServerMode::Normal
+        server.mode_for(state.cells().home_region()) == ServerMode::Normal
             && !is_leaving
             && keeps_labels(&self.strict, self.view.listed[shard].0, id, registry)
             && state.regions().protection().zip(places.goal.code()).is_none_or(has_room)

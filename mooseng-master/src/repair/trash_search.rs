@@ -98,7 +98,7 @@ impl TrashSearch {
             _ => Pass::new(now),
         };
         pass.servers.clone_from(&self.wanted);
-        let objects = state.trash_from(pass.next, ROWS_PER_STEP);
+        let objects = state.namespace().trash_from(pass.next, ROWS_PER_STEP);
         if objects.is_empty() {
             return self.end(&pass);
         }
@@ -124,7 +124,8 @@ impl TrashSearch {
     }
 
     fn add(&mut self, state: &MetaState, inode: InodeId) {
-        let bytes = state.attributes(inode).map_or(0, |attr| attr.allocated().unwrap_or(attr.size));
+        let bytes =
+            state.namespace().attributes(inode).map_or(0, |attr| attr.allocated().unwrap_or(attr.size));
         self.found.push(inode);
         self.has_succeeded = true;
         self.wanted_bytes = self.wanted_bytes.saturating_sub(bytes);
@@ -168,10 +169,10 @@ impl Pass {
     fn examine(&self, state: &MetaState, rows: &mut usize) -> Examined {
         let mut first = self.next_chunk;
         loop {
-            let extents = state.extents_from(self.next.inode, first, CHUNKS_PER_READ);
+            let extents = state.shared_chunks().extents_from(self.next.inode, first, CHUNKS_PER_READ);
             *rows += 1 + extents.len();
             for (top, row) in &extents {
-                let mut stack = state.bases_of(row);
+                let mut stack = state.shared_chunks().bases_of(row);
                 stack.push((*top, row.clone()));
                 let mut replicas = stack.iter().flat_map(|(chunk, row)| row.layout.replicas(*chunk));
                 if replicas.any(|(server, _)| self.servers.contains(&server)) {

@@ -44,10 +44,13 @@ impl Inspector<'_> {
             });
         let (needed, wanted) = match row.layout.code() {
             Some(code) => (code.data().into(), code.shards().into()),
-            None => (1, state.goal_for(&row, now).map_or(1, |(goal, _)| goal.while_written().copies().len())),
+            None => (
+                1,
+                state.goals().goal_for(&row, now).map_or(1, |(goal, _)| goal.while_written().copies().len()),
+            ),
         };
         let live = replicas.iter().filter(|(.., state)| matches!(state, CopyState::Good { .. })).count();
-        let condition = if row.lease.is_some_and(|holder| !state.session_is_active(holder)) {
+        let condition = if row.lease.is_some_and(|holder| !state.session_table().session_is_active(holder)) {
             // The writer may be dead, and then the chunk never becomes part of a file.
             None
         } else if live < needed {

@@ -103,7 +103,8 @@ impl Server {
         let state = self.core.service.backup_source(&self.core.groups, cell, now.mono)?;
         let index = match awaited {
             Awaited::Tails(index, until)
-                if now.mono < until && state.tails().values().any(|tail| tail.opened <= index) =>
+                if now.mono < until
+                    && state.session_table().tails().values().any(|tail| tail.opened <= index) =>
             {
                 self.backup_views.waiting.push((request, awaited));
                 return Ok(());

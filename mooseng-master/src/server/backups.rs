@@ -163,7 +163,7 @@ impl Server {
             wall: groups.root().agreed(now).wall,
             policy: state.backup_policy(),
             epoch: state.membership().epoch,
-            is_suspended: state.timeline().holds_deletions,
+            is_suspended: state.timelines().timeline().holds_deletions,
             servers,
             servers_hash: hasher.finish(),
         })

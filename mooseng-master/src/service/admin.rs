@@ -62,8 +62,11 @@ pub(super) fn cluster_status(
     let servers =
         view.cluster.registry.iter().map(|server| server_status(view, groups, now, server)).collect();
     let (total_bytes, free_bytes) = view.cluster.registry.capacity(now);
-    let sessions =
-        if group.leads() { cell.map_or(0, |cell| cell.sessions.len()) } else { state.sessions().len() };
+    let sessions = if group.leads() {
+        cell.map_or(0, |cell| cell.sessions.len())
+    } else {
+        state.session_table().sessions().len()
+    };
     respond(&pb::ClusterStatusReply {
         cluster_id: Bytes::copy_from_slice(&view.cluster.config.cluster.bytes()),
         masters: masters(view, storage, groups.root(), group, now),
@@ -77,7 +80,7 @@ pub(super) fn cluster_status(
         inodes: totals.inodes,
         used_bytes: totals.used_bytes,
         chunks: totals.chunks,
-        orphans: state.orphans(ORPHANS_COUNTED).len() as u64,
+        orphans: state.namespace().orphans(ORPHANS_COUNTED).len() as u64,
         epoch: group.members().epoch,
         joining: joining(group, now),
         master_number: group.config().id.number(),

@@ -103,7 +103,7 @@ fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
         Command::Cluster(command) => describe_cluster(state, command),
         Command::Class(ClassCommand::Create { class: new }) => class(new.name.to_string(), "created"),
         Command::Class(ClassCommand::Change { id, .. }) => {
-            class(state.class(*id)?.name.to_string(), "changed")
+            class(state.goals().class(*id)?.name.to_string(), "changed")
         }
         Command::Class(ClassCommand::Import { classes, .. }) => match classes.as_slice() {
             [] => None,
@@ -112,9 +112,11 @@ fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
                 class(first.name.to_string(), &format!("imported with {} more", rest.len()))
             }
         },
-        Command::Class(ClassCommand::Remove { id }) => class(state.class(*id)?.name.to_string(), "removed"),
+        Command::Class(ClassCommand::Remove { id }) => {
+            class(state.goals().class(*id)?.name.to_string(), "removed")
+        }
         Command::Class(ClassCommand::Set { id, inodes }) => class(
-            state.class(*id)?.name.to_string(),
+            state.goals().class(*id)?.name.to_string(),
             &format!("assigned to {} objects, the first {}", inodes.len(), inodes.first()?),
         ),
         Command::Trash(TrashCommand::Restore { inode, parent, .. }) => {

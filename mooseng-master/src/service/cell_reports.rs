@@ -86,8 +86,8 @@ pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now
         shared: super::rounds::shared_status(state, groups.reports(), now)
             .map(|status| status.encode_to_vec().into()),
         unreachable: unreachable_members(group),
-        is_sealed: state.cell_state().is_sealed,
-        answered_attempt: state.cell_state().answered_attempt,
+        is_sealed: state.cells().cell_state().is_sealed,
+        answered_attempt: state.cells().cell_state().answered_attempt,
         role: super::role_reports::build(state),
     }
 }
@@ -96,8 +96,8 @@ pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now
 fn root_directory(group: &Group) -> Option<pb::PinnedDirectory> {
     let state = group.state();
     let root = (group.cell() != CellId::ROOT).then(|| group.cell().root())?;
-    let attr = Some(state.attributes(root).ok()?.into());
-    let access_acl = state.getxattr(root, AclKind::Access.attribute()).unwrap_or_default();
+    let attr = Some(state.namespace().attributes(root).ok()?.into());
+    let access_acl = state.namespace().getxattr(root, AclKind::Access.attribute()).unwrap_or_default();
     (access_acl.len() <= ACL_BYTES_MAX).then(|| pb::PinnedDirectory {
         attr,
         access_acl,

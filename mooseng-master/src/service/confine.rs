@@ -125,7 +125,7 @@ fn confinement(groups: &Groups, export: ExportId, cell: CellId, now: Now) -> Res
         let message = format!("{cell} is not in this master's copy of the cell map, which may lag");
         return Err(CallError::Unavailable { message });
     }
-    match root.state().export_by_id(export) {
+    match root.state().access().export_by_id(export) {
         Some(export) => Ok(Confinement::of(export, cell, root.state())),
         None if root.must_serve_reads(now.mono).is_ok() => {
             rejected(format!("export {id} was removed: ask for a new certificate"))

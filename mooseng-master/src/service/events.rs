@@ -130,7 +130,7 @@ impl Service {
                 self.record_reserved_version(group.state(), now, *chunk, *granted);
             }
             Command::Cluster(ClusterCommand::CloseSession { session })
-                if !group.state().session_exists(*session) =>
+                if !group.state().session_table().session_exists(*session) =>
             {
                 self.cell(group.cell()).session_closed(*session);
             }
@@ -181,8 +181,8 @@ impl Service {
         let Some(row) = state.chunk(chunk) else { return };
         let inspector = Inspector::new(state, &self.cluster.registry, &cell.ledger, now.wall, now.mono);
         let code = inspector.demand(chunk, &row).goal().code();
-        let length_bytes = state.copy_length(&row);
-        let version = state.next_version(chunk, granted);
+        let length_bytes = state.chunk_table().copy_length(&row);
+        let version = state.timelines().next_version(chunk, granted);
         cell.ledger.reserve_version(chunk, ReservedVersion { version, length_bytes, code, chosen: None });
     }
 
@@ -208,7 +208,7 @@ impl Service {
                 // Shard reports do not change with the row, and a request is waiting.
                 let is_ready = cell.ledger.is_decode_wanted(*chunk) && is_encoded();
                 // So is the next lock holder, until the chunk is reconciled.
-                let is_ready = is_ready || group.state().is_unfenced(*chunk);
+                let is_ready = is_ready || group.state().session_table().is_unfenced(*chunk);
                 cell.ledger.mark(*chunk, if is_ready { now } else { now + report_lag });
                 // A recovery must not end before the chunk's assessment is due.
                 if let Some(rule) = group.state().regions().protection().filter(|rule| !rule.is_protected())

@@ -100,7 +100,7 @@ impl Service {
             close_connections(&judge.unreached, cell, registry, &mut self.out);
         }
         judge.follow(group.node().term(), group.node().leader(), now);
-        judge.unreached.end_if_mended(|| group.state().sessions().len());
+        judge.unreached.end_if_mended(|| group.state().session_table().sessions().len());
         if reports.iter().any(|(from, report)| from != own && report.padded_by.contains(&own.raw())) {
             judge.loses_entries = false;
         }
@@ -158,7 +158,7 @@ impl Cluster {
     /// while two thirds of the lifetime remain.
     fn clock_error(&self, root: &Group, now: Now) -> Duration {
         let error = Duration::from_nanos(root.agreed(now).wall.raw().abs_diff(now.wall.raw()));
-        let uses_certificates = root.state().security().mode != TlsMode::Off;
+        let uses_certificates = root.state().access().security().mode != TlsMode::Off;
         if uses_certificates && error > certificate_lifetime(self, root.state()) * 2 / 3 {
             error
         } else {

@@ -178,15 +178,20 @@ fn answer(state: &MetaState, query: &Query) -> Result<Vec<u8>, FsError> {
     let (object, _) = subject(query);
     Ok(match query {
         Query::Lookup(request) => {
-            attr_reply(state.attributes_at(object, &FileName::parse(&request.name)?)?, false).encode_to_vec()
+            attr_reply(state.namespace().attributes_at(object, &FileName::parse(&request.name)?)?, false)
+                .encode_to_vec()
         }
-        Query::GetAttr(_) => attr_reply(state.attributes(object)?, false).encode_to_vec(),
+        Query::GetAttr(_) => attr_reply(state.namespace().attributes(object)?, false).encode_to_vec(),
         Query::Readdir(request) => readdir(state, object, request)?.encode_to_vec(),
-        Query::Readlink(_) => pb::ReadlinkReply { target: state.readlink(object)? }.encode_to_vec(),
-        Query::GetXattr(request) => {
-            pb::GetXattrReply { value: state.getxattr(object, &request.name)? }.encode_to_vec()
+        Query::Readlink(_) => {
+            pb::ReadlinkReply { target: state.namespace().readlink(object)? }.encode_to_vec()
         }
-        Query::ListXattr(_) => pb::ListXattrReply { names: state.listxattr(object)? }.encode_to_vec(),
+        Query::GetXattr(request) => {
+            pb::GetXattrReply { value: state.namespace().getxattr(object, &request.name)? }.encode_to_vec()
+        }
+        Query::ListXattr(_) => {
+            pb::ListXattrReply { names: state.namespace().listxattr(object)? }.encode_to_vec()
+        }
     })
 }
 
@@ -196,10 +201,14 @@ fn readdir(
     request: &pb::ReaddirRequest,
 ) -> Result<pb::ReaddirReply, FsError> {
     let entries_max = usize::try_from(request.entries_max).unwrap_or(LISTING_MAX).clamp(1, LISTING_MAX);
-    let listing = state.readdir(directory, request.cookie, entries_max)?;
+    let listing = state.namespace().readdir(directory, request.cookie, entries_max)?;
     let entries = listing.entries.into_iter().map(|entry| pb::DirEntry {
         inode: entry.inode.raw(),
-        attr: if request.plus { state.attributes(entry.inode).ok().map(Into::into) } else { None },
+        attr: if request.plus {
+            state.namespace().attributes(entry.inode).ok().map(Into::into)
+        } else {
+            None
+        },
         name: entry.name.into_bytes().into(),
         kind: entry.kind.raw().into(),
         cookie: entry.cookie,

@@ -40,7 +40,7 @@ pub(super) fn dispatch(
     require_version(group.state(), FormatVersion::OPERATIONS, "join tokens")?;
     let (id, command) = match kind {
         pb::ListJoinTokensRequest::KIND => {
-            let mut tokens = group.state().join_tokens();
+            let mut tokens = group.state().access().join_tokens();
             tokens.sort_by_key(|token| token.created);
             let tokens = tokens.iter().map(|token| status(token, now.wall)).collect();
             return respond(&pb::ListJoinTokensReply { tokens });
@@ -52,7 +52,7 @@ pub(super) fn dispatch(
         }
         pb::RevokeJoinTokenRequest::KIND => {
             let id = decode::<pb::RevokeJoinTokenRequest>(body)?.id;
-            if group.state().join_token(id).is_none() {
+            if group.state().access().join_token(id).is_none() {
                 return rejected(format!("there is no token {id:016x}: mooseng cluster token list"));
             }
             (id, TokenCommand::Revoke { id })
@@ -69,10 +69,10 @@ fn check_export(state: &MetaState, export: u32) -> Result<(), CallError> {
     match export {
         0 => Ok(()),
         s3::GATEWAY_TOKEN => require_version(state, FormatVersion::INTEGRITY, "tokens for S3 gateways"),
-        _ if state.export_by_id(ExportId::from_raw(export)).is_none() => {
+        _ if state.access().export_by_id(ExportId::from_raw(export)).is_none() => {
             rejected(format!("there is no export {export}: see mooseng export list"))
         }
-        _ if state.security().mode == TlsMode::Off => {
+        _ if state.access().security().mode == TlsMode::Off => {
             rejected("exports need TLS: run `mooseng tls set optional` first".into())
         }
         _ => Ok(()),
@@ -166,7 +166,7 @@ pub(super) fn reply(
     now: Now,
     wanted: &TokenReply,
 ) -> Result<Vec<u8>, CallError> {
-    let token = |id| group.state().join_token(id).ok_or_else(|| refusal(FsError::NotFound));
+    let token = |id| group.state().access().join_token(id).ok_or_else(|| refusal(FsError::NotFound));
     let issuer = join_issuer(cluster, group.state());
     let (application, certificates) = match wanted {
         TokenReply::Status { id, with_secret } => {
@@ -217,7 +217,7 @@ fn unused_number(group: &Group, now: Now) -> Result<u16, CallError> {
 }
 
 fn join_issuer<'a>(cluster: &'a Cluster, state: &MetaState) -> Issuer<'a> {
-    Issuer::new(cluster.tokens.key(), state.security().revoked_keys.contains(&SharedKey::Admin))
+    Issuer::new(cluster.tokens.key(), state.access().security().revoked_keys.contains(&SharedKey::Admin))
 }
 
 /// Verifies a join request. Returns the command that must be committed first, if any, and what to reply with.
@@ -242,7 +242,8 @@ fn redemption(
 ) -> Result<(JoinToken, Option<TokenCommand>), CallError> {
     group.must_serve_reads(now.mono)?;
     let id = application.token.id;
-    let token = group.state().join_token(id).filter(|token| token.roles == application.token.roles.bits());
+    let token =
+        group.state().access().join_token(id).filter(|token| token.roles == application.token.roles.bits());
     let token = token.ok_or_else(|| refusal(FsError::NotFound))?;
     let is_master = application.wanted.has(Role::Master) && !application.renews;
     if admit(&token, &application.node_key, now.wall)?.is_some_and(|used| used.master > 0 || !is_master) {

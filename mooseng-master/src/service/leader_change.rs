@@ -34,14 +34,15 @@ impl Service {
 
         // Any active session may hold leases from the old leader. Without waiting for them, a change would be
         // acknowledged while a client still serves the old state from its cache. A lapsed session has no read leases.
-        let sessions = state.sessions();
-        let active = sessions.iter().map(|row| row.session).filter(|id| state.session_is_active(*id));
+        let sessions = state.session_table().sessions();
+        let active =
+            sessions.iter().map(|row| row.session).filter(|id| state.session_table().session_is_active(*id));
         cell.leases.begin(active, now.mono);
 
         // Each session gets a full timeout to find this leader and to report its open files.
         cell.sessions.begin(now.mono, sessions.iter().map(|row| (row.session, row.client)));
         for row in &sessions {
-            if let Some(lapsed_at) = state.session_lapsed_at(row.session) {
+            if let Some(lapsed_at) = state.session_table().session_lapsed_at(row.session) {
                 let lapsed_for = Duration::from_secs(steady_time.seconds_since(lapsed_at));
                 cell.sessions.lapsed(row.session, lapsed_for, now.mono);
             }

@@ -40,7 +40,10 @@ pub(super) fn delegation_conflicts(
     // A request of an ended session is refused. Its client may hold the file's delegation under its next session
     // until it gets this reply.
     if state.format_version() < FormatVersion::DELEGATIONS
-        || by.is_some_and(|by| state.session_has_ended(by) || state.session_lapsed_at(by).is_some())
+        || by.is_some_and(|by| {
+            state.session_table().session_has_ended(by)
+                || state.session_table().session_lapsed_at(by).is_some()
+        })
     {
         return waits;
     }
@@ -49,7 +52,10 @@ pub(super) fn delegation_conflicts(
     let awaits_inherited = leases.awaits_inherited(now.mono) && !command.is_delegated();
     let mut check_object = |inode| {
         let may_be_inherited = awaits_inherited
-            && state.attributes(inode).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
+            && state
+                .namespace()
+                .attributes(inode)
+                .is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
         leases.check_conflict(inode, may_be_inherited, by, now.mono, &mut waits);
         if !command.is_delegated() && !leases.tails.is_stalled(inode) {
             leases.tails.check(state, inode, by, &mut waits);
@@ -58,13 +64,13 @@ pub(super) fn delegation_conflicts(
     command.each_object(&mut check_object);
     command.each_name(&mut |directory, name| {
         // The content of a file is irrelevant at this point.
-        if let Ok(attr) = state.attributes_at(directory, name)
+        if let Ok(attr) = state.namespace().attributes_at(directory, name)
             && attr.kind == FileKind::Directory
         {
             check_object(attr.inode);
         }
     });
-    if let Some(inode) = state.awaited_tail(command) {
+    if let Some(inode) = state.session_table().awaited_tail(command) {
         leases.tails.check(state, inode, None, &mut waits);
     }
     waits

@@ -43,9 +43,12 @@ impl Locator<'_> {
     ) -> Result<pb::LocateReply, CallError> {
         let state = self.state;
         let file = inode(request.inode);
-        let attr = state.attributes(file)?;
-        let located =
-            state.locate(file, ChunkIndex::from_raw(request.first_index), request.count.min(LOCATE_MAX))?;
+        let attr = state.namespace().attributes(file)?;
+        let located = state.chunk_table().locate(
+            file,
+            ChunkIndex::from_raw(request.first_index),
+            request.count.min(LOCATE_MAX),
+        )?;
 
         // After a restore, a reader would take a chunk for lost that repair may yet find.
         let inspector = self.inspector();
@@ -54,7 +57,7 @@ impl Locator<'_> {
             return Err(FsError::LeaseHeld.into());
         }
 
-        let inline = if request.first_index == 0 { state.inline(file) } else { None };
+        let inline = if request.first_index == 0 { state.namespace().inline(file) } else { None };
         let reader = self.cluster.location_of(conn);
         let mut chunks = Vec::new();
         for (index, chunk, row) in &located {
@@ -63,7 +66,7 @@ impl Locator<'_> {
             if !row.is_uncommitted() {
                 chunks.push(self.location(reader.as_ref(), *index, *chunk, row)?);
             } else if let Some(below) = &row.below
-                && let Some((_, base)) = state.base_of(row)
+                && let Some((_, base)) = state.shared_chunks().base_of(row)
             {
                 chunks.push(self.location(reader.as_ref(), *index, below.chunk, &base)?);
             }
@@ -91,7 +94,7 @@ impl Locator<'_> {
         row: &ChunkRow,
     ) -> Result<Option<pb::Below>, CallError> {
         let Some(below) = &row.below else { return Ok(None) };
-        let Some((_, base)) = self.state.base_of(row) else { return Ok(None) };
+        let Some((_, base)) = self.state.shared_chunks().base_of(row) else { return Ok(None) };
         let chunk = self.location(reader, row.index, below.chunk, &base)?;
         Ok(Some(pb::Below { chunk: Some(Box::new(chunk)), patched: ranges_to_wire(&below.patched) }))
     }
@@ -115,7 +118,8 @@ impl Locator<'_> {
             nearest,
             token: cluster.tokens.for_reading(now, session, chunk, row.committed),
             // A lapsed writer may have died in the middle of a write.
-            differs: row.differs || row.lease.is_some_and(|holder| !state.session_is_active(holder)),
+            differs: row.differs
+                || row.lease.is_some_and(|holder| !state.session_table().session_is_active(holder)),
             data_parts: row.layout.code().map_or(0, |code| code.data().into()),
             below: self.below(reader, row)?.map(Box::new),
         })

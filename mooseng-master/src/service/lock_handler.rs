@@ -48,8 +48,14 @@ impl LockHandler<'_> {
             return None;
         }
         // One lock that stands is enough, however many readers there are.
-        let mut holders = state.locks().file(inode)?.table.conflicts(&wanted).map(|held| held.owner.session);
-        let holder = holders.find(|holder| state.session_lapsed_at(*holder).is_none())?;
+        let mut holders = state
+            .session_table()
+            .locks()
+            .file(inode)?
+            .table
+            .conflicts(&wanted)
+            .map(|held| held.owner.session);
+        let holder = holders.find(|holder| state.session_table().session_lapsed_at(*holder).is_none())?;
         let arbiter = &mut *self.arbiter;
         let ticket = if ticket == 0 { arbiter.ticket(now.wall) } else { ticket };
         let confirmation = arbiter.probes.ask((inode, holder), wanted.owner.session, ticket, now.mono);
@@ -145,7 +151,7 @@ impl LockHandler<'_> {
 fn record_revocation(group: &mut Group, inode: InodeId, session: SessionId) {
     let state = group.state();
     // Further files of the same absence would flood the event log.
-    if state.locks().revoked(session).nth(1).is_some() {
+    if state.session_table().locks().revoked(session).nth(1).is_some() {
         return;
     }
     let name = client_name(state, session);
@@ -159,7 +165,7 @@ fn record_revocation(group: &mut Group, inode: InodeId, session: SessionId) {
 
 /// Returns the host and mount point of a session.
 pub(super) fn client_name(state: &MetaState, session: SessionId) -> String {
-    let row = state.sessions().into_iter().find(|row| row.session == session);
+    let row = state.session_table().sessions().into_iter().find(|row| row.session == session);
     row.map(|row| display_name(&row.name).to_owned()).unwrap_or_default()
 }
 

@@ -34,7 +34,7 @@ fn state_for<'a>(call: &Call<'a>, session: SessionId) -> Result<&'a MetaState, C
     group.must_serve_reads(call.now.mono)?;
     call.may_use(session)?;
 
-    if !group.state().session_is_active(session) {
+    if !group.state().session_table().session_is_active(session) {
         return Err(FsError::SessionExpired.into());
     }
     Ok(group.state())
@@ -84,7 +84,7 @@ impl Operation for pb::SetLockRequest {
         };
         let verdict = match ticket {
             _ if self.unlock => Ok(Verdict::Free),
-            _ if state.locks().is_revoked(session) => Ok(Verdict::Pending),
+            _ if state.session_table().locks().is_revoked(session) => Ok(Verdict::Pending),
             0 => arbiter.decide(state, inode, lock, Ask::Try, now),
             _ if turn == Some(Turn::Given) => Ok(Verdict::Free),
             _ => arbiter.decide(state, inode, lock, Ask::Wait(ticket), now),
@@ -102,7 +102,8 @@ impl Operation for pb::SetLockRequest {
             arbiter.hand_over(state, inode, lock, now);
         }
         if verdict == Ok(Verdict::Pending) {
-            let may_stand_by = ticket != 0 && turn.is_none() && !state.locks().is_revoked(session);
+            let may_stand_by =
+                ticket != 0 && turn.is_none() && !state.session_table().locks().is_revoked(session);
             let stands_by = may_stand_by && arbiter.stand_by(state, id, inode, ticket, now);
             locks.poll_lock(state, inode, now);
             if stands_by {
@@ -139,7 +140,9 @@ impl Operation for pb::QueryLockRequest {
                 locks.arbiter.leave(inode, (ticket, lock.owner));
                 Verdict::Free
             }
-            _ if state.locks().is_revoked(session) => return Err(FsError::LocksRevoked.into()),
+            _ if state.session_table().locks().is_revoked(session) => {
+                return Err(FsError::LocksRevoked.into());
+            }
             pb::LockQuery::Test => locks.arbiter.decide(state, inode, lock, Ask::Test, call.now.mono)?,
             pb::LockQuery::Wait => {
                 locks.arbiter.decide(state, inode, lock, Ask::Wait(ticket), call.now.mono)?
@@ -256,6 +259,7 @@ pub(super) fn reply(
 
 /// Builds the reply to an `AcknowledgeRevocationRequest`.
 pub(super) fn revocations(state: &MetaState, session: SessionId) -> Vec<u8> {
-    let revoked = state.locks().revoked(session).take(REVOKED_MAX).map(InodeId::raw).collect();
+    let revoked =
+        state.session_table().locks().revoked(session).take(REVOKED_MAX).map(InodeId::raw).collect();
     pb::AcknowledgeRevocationReply { revoked }.encode_to_vec()
 }

@@ -10,8 +10,8 @@ use crate::write_lease::NO_SESSION;
 
 /// Returns the missing chunk at a position.
 pub(super) fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
-    let (top, _) = state.placed_chunk(at)?;
-    state.stack_ids(top).into_iter().find(|chunk| ledger.is_missing(*chunk))
+    let (top, _) = state.imports().placed_chunk(at)?;
+    state.shared_chunks().stack_ids(top).into_iter().find(|chunk| ledger.is_missing(*chunk))
 }
 
 /// Blocks a new lease on a chunk that may be fetched again. It would change the tag by which the chunk is found.
@@ -29,6 +29,6 @@ pub(super) fn blocking_loss(
         return None;
     };
     missing_at(state, ledger, (inode, index))?;
-    state.extent_to_refetch((inode, index))?;
+    state.imports().extent_to_refetch((inode, index))?;
     search.may_supply((inode, index)).then_some(LeaseConflict { inode, index, holder: NO_SESSION })
 }

@@ -34,7 +34,8 @@ impl Overview<'_> {
         let state = group.state();
         let draining = self.cluster.registry.iter().filter(|(_, known)| known.mode == ServerMode::Draining);
         let is_drained = |server: &ServerId| {
-            !state.admits(*server) && state.replicas_on(*server, None, 1).is_some_and(|held| held.is_empty())
+            !state.cells().admits(*server)
+                && state.chunk_table().replicas_on(*server, None, 1).is_some_and(|held| held.is_empty())
         };
         let Survey { highest, mut missing, mut behind, .. } =
             self.cluster.versions.survey_sessions(group, &cell.sessions);
@@ -43,7 +44,7 @@ impl Overview<'_> {
         Some(Dependencies {
             inherited: cell.ledger.inherited,
             drained: draining.map(|(server, _)| server).filter(is_drained).collect(),
-            class_objects: state.class_objects().into_iter().collect(),
+            class_objects: state.goals().class_objects().into_iter().collect(),
             highest,
             missing,
             behind,

@@ -61,7 +61,8 @@ impl Placer<'_> {
 
         let reports_problem = !request.failed_servers.is_empty() || !request.full_servers.is_empty();
         if reports_problem
-            && let Some((_, chunk, row)) = state.locate(inode, index, 1).unwrap_or_default().pop()
+            && let Some((_, chunk, row)) =
+                state.chunk_table().locate(inode, index, 1).unwrap_or_default().pop()
             && row.lease == Some(session)
         {
             match self.decide_chain_change(LeasedChunk { state, chunk, row: &row, request: &request }, now)? {
@@ -100,7 +101,7 @@ impl Placer<'_> {
         let choice = place(self.cluster, state, now, inode, self.cluster.location_of(conn), &failed);
         let mut candidates = choice.servers();
 
-        let located = state.locate(inode, index, 1);
+        let located = state.chunk_table().locate(inode, index, 1);
         let has_no_chunk = located.as_ref().is_ok_and(Vec::is_empty);
         if has_no_chunk
             && let Some(layout) =
@@ -215,7 +216,7 @@ impl Placer<'_> {
         at: (InodeId, ChunkIndex),
         now: Duration,
     ) -> &mut Wait {
-        let content_version = state.attributes(at.0).map_or(0, |attr| attr.content_version);
+        let content_version = state.namespace().attributes(at.0).map_or(0, |attr| attr.content_version);
         self.shortages.wait(at, content_version, now)
     }
 
@@ -265,12 +266,15 @@ impl Placer<'_> {
         writing: Option<InodeId>,
         now: Duration,
     ) -> bool {
-        let mut orphans = state.orphans(EXAMINED_MAX);
+        let mut orphans = state.namespace().orphans(EXAMINED_MAX);
         let shortages = &mut *self.shortages;
         orphans.retain(|orphan| {
             Some(*orphan) != writing
-                && !state.awaits_commit(*orphan)
-                && state.attributes(*orphan).is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
+                && !state.path_table().awaits_commit(*orphan)
+                && state
+                    .namespace()
+                    .attributes(*orphan)
+                    .is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
                 && shortages.may_be_closed(*orphan, now)
         });
         for orphan in &orphans {
@@ -289,12 +293,14 @@ impl Placer<'_> {
         if lease.holder != NO_SESSION {
             return false;
         }
-        let located = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
+        let located = state.chunk_table().locate(lease.inode, lease.index, 1).unwrap_or_default();
         let Some((_, chunk, row)) = located.first() else { return false };
 
         let at = (lease.inode, lease.index);
-        let lacks_space = if state.needs_copy(at) {
-            if state.awaits_clone(at, false) || state.pending_copy(at).is_some() || self.cluster.is_young(now)
+        let lacks_space = if state.shared_chunks().needs_copy(at) {
+            if state.cuts().awaits_clone(at, false)
+                || state.shared_chunks().pending_copy(at).is_some()
+                || self.cluster.is_young(now)
             {
                 return false;
             }
@@ -313,7 +319,8 @@ impl Placer<'_> {
 /// Whether the next lease of a chunk is that of a new patch over it. Without servers, a mirror's round yields instead.
 fn needs_patch(state: &MetaState, chunk: ChunkId, row: &ChunkRow, has_servers: bool) -> bool {
     row.layout.code().is_some() && row.lease.is_none()
-        || state.is_immutable(chunk, row) && !state.awaits_clone((row.inode, row.index), has_servers)
+        || state.shared_chunks().is_immutable(chunk, row)
+            && !state.cuts().awaits_clone((row.inode, row.index), has_servers)
 }
 
 /// Returns the placement of a new chunk of a file, according to its class.
@@ -325,7 +332,7 @@ pub(crate) fn place(
     writer: Option<Place<'_>>,
     leave_out: &[ServerId],
 ) -> Choice {
-    place_in(cluster, state, now, state.class_for(inode).as_ref(), writer, leave_out)
+    place_in(cluster, state, now, state.goals().class_for(inode).as_ref(), writer, leave_out)
 }
 
 /// Like [`place`], for a chunk that its servers fetch. They refuse that without space for a whole chunk, whereas a writer
@@ -356,7 +363,7 @@ pub(super) fn place_in(
         None => Goal::any(copies(&cluster.config, state)),
     };
     let strictness = class.map_or(Strictness::default(), |class| class.strictness);
-    choose_for(cluster, state, now, &state.across_regions(goal), strictness, writer, leave_out)
+    choose_for(cluster, state, now, &state.goals().across_regions(goal), strictness, writer, leave_out)
 }
 
 /// Returns the shard placement of a new chunk that is written `piece_bytes` at a time, or `None` if it must be written
@@ -369,7 +376,7 @@ fn shard_layout(
     writer: Option<Place<'_>>,
     piece_bytes: u32,
 ) -> Option<Layout> {
-    let class = state.class_for(inode)?;
+    let class = state.goals().class_for(inode)?;
     if state.format_version() < FormatVersion::DIRECT {
         return None;
     }
@@ -420,7 +427,7 @@ fn choose_for(
 
 /// Returns the number of copies of a chunk in the default class.
 pub(crate) fn copies(config: &ServiceConfig, state: &MetaState) -> u8 {
-    let default = state.class(ClassId::from_raw(0));
+    let default = state.goals().class(ClassId::from_raw(0));
     let goal = default.map(|class| u8::try_from(class.keep.copies().len()).unwrap_or(u8::MAX));
     goal.or_else(|| Some(state.settings()?.copies)).unwrap_or(config.copies)
 }

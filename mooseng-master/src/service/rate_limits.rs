@@ -37,7 +37,7 @@ pub(super) fn dispatch(
     if kind == schema::SetRateLimitRequest::KIND {
         return set(state, &decode(body)?);
     }
-    let limits = state.rate_limits();
+    let limits = state.access().rate_limits();
     let clients = match view.cells.led(root.cell()) {
         Some(cell) if !limits.is_empty() => limited_clients(view.cluster, state, cell, &limits),
         _ => Vec::new(),
@@ -52,7 +52,7 @@ fn set(state: &MetaState, request: &schema::SetRateLimitRequest) -> Result<Actio
         subject: subject(state, request)?,
         rates: [request.read_bytes_per_s, request.written_bytes_per_s, request.requests_per_s],
     };
-    let limits = state.rate_limits();
+    let limits = state.access().rate_limits();
     let before = limits.get(&change.subject).copied();
     let after = change.applied_to(&limits);
     let is_change = before.unwrap_or_default() != after;
@@ -84,7 +84,8 @@ fn subject(state: &MetaState, request: &schema::SetRateLimitRequest) -> Result<S
         return Ok(Subject::Client(client));
     }
     Export::check_name(export).or_else(|error| rejected(error.to_string()))?;
-    let found = state.export_by_name(export).ok_or_else(|| not_applied(FsError::NotFound, export))?;
+    let found =
+        state.access().export_by_name(export).ok_or_else(|| not_applied(FsError::NotFound, export))?;
     Ok(Subject::Export(found.id))
 }
 
@@ -95,7 +96,8 @@ fn shown(root: &MetaState, subject: &Subject, rates: Rates) -> schema::RateLimit
     match subject {
         Subject::Client(name) => limit.client.clone_from(name),
         Subject::Export(id) => {
-            limit.export = root.export_by_id(*id).map(|export| export.name.clone()).unwrap_or_default();
+            limit.export =
+                root.access().export_by_id(*id).map(|export| export.name.clone()).unwrap_or_default();
         }
     }
     limit
@@ -103,7 +105,7 @@ fn shown(root: &MetaState, subject: &Subject, rates: Rates) -> schema::RateLimit
 
 /// Describes a change for the event log, as its subject and message.
 pub(super) fn describe(root: &MetaState, change: &RateChange) -> (String, String) {
-    let rates = change.applied_to(&root.rate_limits());
+    let rates = change.applied_to(&root.access().rate_limits());
     let limit = shown(root, &change.subject, rates);
     let (kind, name) = match change.subject {
         Subject::Client(_) => ("client", limit.client),
@@ -155,11 +157,11 @@ pub(super) fn shares(
     now: Duration,
 ) -> Vec<schema::ClientRates> {
     cell.sessions.set_rate_use(session, rate_use(report));
-    cell.shares.follow(root.policy_version(), || root.rate_limits());
+    cell.shares.follow(root.policy_version(), || root.access().rate_limits());
     if !report.wants_shares || cell.shares.is_empty() {
         return Vec::new();
     }
-    let Some(name) = state.session_name(session) else { return Vec::new() };
+    let Some(name) = state.session_table().session_name(session) else { return Vec::new() };
     let Some(client) = cell.sessions.client(session) else { return Vec::new() };
     let identity = Identity { name: &name, client, address };
     let member = Member {
@@ -180,7 +182,7 @@ fn limited_clients(
 ) -> Vec<schema::LimitedClient> {
     let indexes: BTreeMap<&Subject, u32> = limits.keys().zip(0..).collect();
     let mut clients = Vec::new();
-    for row in root.sessions() {
+    for row in root.session_table().sessions() {
         let Some(conn) = cell.sessions.conn(row.session) else { continue };
         let report = cell.sessions.rate_use(row.session);
         let identity =

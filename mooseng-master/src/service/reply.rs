@@ -64,8 +64,12 @@ impl Replier<'_> {
                 attr_reply(attr, grant_read_lease(self.cell, attr.inode)).encode_to_vec()
             }
             (Context::Tail(chunk), Reply::Attr(attr)) => {
-                let is_tail_open =
-                    group.state().tails().get(&attr.inode).is_some_and(|tail| tail.chunk == chunk);
+                let is_tail_open = group
+                    .state()
+                    .session_table()
+                    .tails()
+                    .get(&attr.inode)
+                    .is_some_and(|tail| tail.chunk == chunk);
                 pb::AttrReply { is_tail_open, ..attr_reply(attr, grant_read_lease(self.cell, attr.inode)) }
                     .encode_to_vec()
             }
@@ -139,7 +143,7 @@ impl Replier<'_> {
             (Context::Export(planned), Reply::Done) => exports::changed(group.state(), planned),
             (Context::Recorded(body) | Context::Prepared(body), _) => body,
             (Context::Credit(session, account), _) => {
-                let granted = Some(group.state().last_credit(account, session).into());
+                let granted = Some(group.state().accounts().last_credit(account, session).into());
                 pb::TakeCreditReply { granted, is_unlimited: false }.encode_to_vec()
             }
             (Context::Revocations(session), _) => locks::revocations(group.state(), session),
@@ -184,7 +188,7 @@ impl Replier<'_> {
         match (context, response) {
             // A cut has overtaken the grant, which is no reason to take anybody's lease.
             (Context::Grant(_, inode, index), Reply::Refused(FsError::LeaseHeld))
-                if group.state().extent_to_clone((*inode, *index)).is_some() => {}
+                if group.state().cuts().extent_to_clone((*inode, *index)).is_some() => {}
             (
                 Context::Grant(_, inode, index) | Context::Recalling(inode, index),
                 Reply::Refused(FsError::LeaseHeld),
@@ -192,7 +196,7 @@ impl Replier<'_> {
                 self.cell.recaller(self.out).recall(group.state(), *inode, *index, now);
             }
             (Context::Resized(inode, size), Reply::Refused(FsError::LeaseHeld)) => {
-                let old = group.state().attributes(*inode).map_or(0, |attr| attr.size);
+                let old = group.state().namespace().attributes(*inode).map_or(0, |attr| attr.size);
                 if let Some(index) = ChunkIndex::of_offset(old.min(*size)) {
                     self.cell.recaller(self.out).recall(group.state(), *inode, index, now);
                 }
@@ -204,7 +208,9 @@ impl Replier<'_> {
                 self.cell.leases.release(*session, attr.inode, Rights::BUFFER_DATA)
             }
             // The request may have been refused, or have got the stored reply of another. The session must then still expire.
-            (Context::ClosedSession(session), _) if !group.state().session_exists(*session) => {
+            (Context::ClosedSession(session), _)
+                if !group.state().session_table().session_exists(*session) =>
+            {
                 self.cell.sessions.closed(*session)
             }
             _ => {}
@@ -328,7 +334,8 @@ fn check_refusal(context: Context, response: Reply) -> Result<(Context, Reply), 
 /// Returns the current attributes of directories, and the other inodes changed with them.
 fn directories(group: &Group, inodes: &[InodeId], changed: &[InodeId]) -> Option<pb::Directories> {
     let state = group.state();
-    let attrs = inodes.iter().filter_map(|inode| state.attributes(*inode).ok()).map(Into::into).collect();
+    let attrs =
+        inodes.iter().filter_map(|inode| state.namespace().attributes(*inode).ok()).map(Into::into).collect();
     let others = changed.iter().filter(|inode| !inodes.contains(inode)).map(|inode| inode.raw()).collect();
     Some(pb::Directories { index: state.applied_index(), attrs, others })
 }

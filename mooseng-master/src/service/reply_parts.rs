@@ -86,7 +86,7 @@ pub(super) fn quota_notice(
     state: &MetaState,
     recalled: impl IntoIterator<Item = Account>,
 ) -> Option<pb::QuotaNotice> {
-    let QuotaSummary { generation, has_directories, has_owners } = state.quota_summary();
+    let QuotaSummary { generation, has_directories, has_owners } = state.accounts().quota_summary();
     let recalled = recalled.into_iter().map(Into::into).collect();
     (generation > 0).then_some(pb::QuotaNotice { generation, has_directories, has_owners, recalled })
 }

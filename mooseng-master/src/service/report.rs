@@ -76,7 +76,11 @@ impl Service {
             applied_index: group.state().applied_index(),
             leases: cell.leases.counts(now.mono),
             write_recalls: cell.recalls.counts(),
-            locks: (group.state().locks().total(), cell.arbiter.waiting(), cell.arbiter.counts),
+            locks: (
+                group.state().session_table().locks().total(),
+                cell.arbiter.waiting(),
+                cell.arbiter.counts,
+            ),
             waiting: cell.waiters.replies.len() + cell.waiters.requests.len() + cell.parked.requests.len(),
             status,
             chunks,

@@ -223,7 +223,7 @@ impl Service {
 
         // The state would refuse the command now. Parking it keeps that refusal out of the log, and spares the client polling.
         cell.parking(&mut self.out).recall_blocking(state, lease, now);
-        cell.snapshots.is_copy_due |= state.needs_copy((lease.inode, lease.index));
+        cell.snapshots.is_copy_due |= state.shared_chunks().needs_copy((lease.inode, lease.index));
         let is_parked = cell.parked.park(proposal, lease, now, deadline);
         if !is_parked {
             self.pending.fail(&mut self.out, ticket, &CallError::Refused(FsError::LeaseHeld));
@@ -312,12 +312,12 @@ fn check_tail(
     request: Option<Request>,
     command: &Command,
 ) -> Result<(), FsError> {
-    let Some(inode) = state.awaited_tail(command) else { return Ok(()) };
+    let Some(inode) = state.session_table().awaited_tail(command) else { return Ok(()) };
     if !leases.tails.is_stalled(inode) {
         return Ok(());
     }
     // A request that has been applied before must get its stored reply, and not a refusal.
-    if request.is_some_and(|request| state.stored_reply(request.id).is_some()) {
+    if request.is_some_and(|request| state.session_table().stored_reply(request.id).is_some()) {
         return Ok(());
     }
     Err(if leases.tails.is_unreadable(inode) { FsError::Io } else { FsError::LeaseHeld })

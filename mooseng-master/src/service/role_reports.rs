@@ -9,12 +9,12 @@ use crate::wire::read_cell;
 
 pub(super) fn build(state: &MetaState) -> RoleReport {
     let own = state.role();
-    let bases = if own.is_planned { state.subscriber_bases() } else { Vec::new() };
+    let bases = if own.is_planned { state.cells().subscriber_bases() } else { Vec::new() };
     RoleReport {
         state: own,
         is_member: state.members().is_some(),
-        has_own_files: own.was_primary() && state.has_local_files()
-            || own.role.primary != state.cell() && !state.tree_snapshots().is_empty(),
+        has_own_files: own.was_primary() && state.cells().has_local_files()
+            || own.role.primary != state.cell() && !state.trees().tree_snapshots().is_empty(),
         bases,
     }
 }

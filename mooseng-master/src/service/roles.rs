@@ -102,7 +102,7 @@ fn check_planned(groups: &Groups, group: &Group, now: Duration, target: CellId) 
 fn check_forced(group: &Group, target: CellId) -> Result<(), CallError> {
     let state = group.state();
     let own = group.state().role();
-    let is_published = state.sources().iter().any(|(_, source)| source.published().is_some());
+    let is_published = state.imports().sources().iter().any(|(_, source)| source.published().is_some());
     rejected(if target != group.cell() {
         "a forced promotion must be sent to the mirror's own leader".into()
     } else if own.stage != RoleStage::Steady {
@@ -135,7 +135,8 @@ pub(super) fn prompt_successor(messages: &mut CellMessages, group: &Group) {
     }
     let peers = group.state().members().into_iter().flat_map(|members| members.peers.iter().copied());
     for successor in own.successor.into_iter().chain(peers) {
-        let base = group.state().snapshots().subscriber(successor).and_then(|subscriber| subscriber.base);
+        let base =
+            group.state().cuts().snapshots().subscriber(successor).and_then(|subscriber| subscriber.base);
         has_shipped(messages, group, successor, base.map_or(0, SnapshotId::raw) + 1);
     }
 }

@@ -30,7 +30,7 @@ impl Screen<'_> {
     pub(super) fn admits(&self, raw: u64) -> bool {
         let inode = InodeId::from_raw(raw);
         let is_admitted = self.view.sees(inode) || self.view.has_reserved(inode);
-        if !is_admitted && self.state.attributes(inode).is_ok() {
+        if !is_admitted && self.state.namespace().attributes(inode).is_ok() {
             self.hidden.set(Some(inode));
         }
         is_admitted
@@ -54,7 +54,7 @@ impl Screen<'_> {
     pub(super) fn may_buffer(&self, raw: u64) -> bool {
         let view = &self.view;
         let inode = inode(raw);
-        match self.state.attributes(inode) {
+        match self.state.namespace().attributes(inode) {
             Ok(attr) if attr.kind == FileKind::Directory => view.check_entries(inode).is_ok(),
             Ok(_) => view.check_owner(inode).is_ok(),
             Err(_) => view.check_writable().is_ok() && view.has_reserved(inode),
@@ -134,13 +134,18 @@ pub(crate) struct ConfinedClient {
 
 impl ConfinedClient {
     pub(super) fn screen<'a>(&self, state: &'a MetaState, named: Option<SessionId>) -> Screen<'a> {
-        let session = named.or_else(|| state.session_of(&self.client?));
+        let session = named.or_else(|| state.session_table().session_of(&self.client?));
         // A new leader's copy of the exports may be older than its predecessor's.
-        let stored = session.and_then(|session| state.confinement(session));
+        let stored = session.and_then(|session| state.session_table().confinement(session));
         let confinement = stored
             .filter(|stored| stored.generation > self.confinement.generation)
             .unwrap_or(self.confinement);
-        Screen { state, view: state.view(confinement, session), session, hidden: Cell::new(None) }
+        Screen {
+            state,
+            view: state.session_table().view(confinement, session),
+            session,
+            hidden: Cell::new(None),
+        }
     }
 
     /// Returns the open session that a request names, and refuses another client's.
@@ -149,9 +154,11 @@ impl ConfinedClient {
         let is_own = |client: ClientId| {
             export_of(&client) == Some(self.confinement.export) && self.client.is_none_or(|own| own == client)
         };
-        match state.client_of(session) {
+        match state.session_table().client_of(session) {
             Some(client) if is_own(client) => Ok(Some(session)),
-            None if raw == 0 || (session.cell() == state.cell() && state.session_has_ended(session)) => {
+            None if raw == 0
+                || (session.cell() == state.cell() && state.session_table().session_has_ended(session)) =>
+            {
                 Ok(None)
             }
             _ => rejected(format!("session {session} is another client's")),

@@ -37,7 +37,7 @@ const FORWARD_EVERY: Duration = Duration::from_secs(1);
 
 /// Returns the policy in this copy of the root cell, if it has one.
 pub(crate) fn policy(cluster: &Cluster, root: &MetaState) -> Option<pb::SecurityPolicy> {
-    convert::policy(root, root.security(), cluster.tuning(root))
+    convert::policy(root, root.access().security(), cluster.tuning(root))
 }
 
 /// Returns the lifetime of new certificates.
@@ -47,7 +47,7 @@ pub(crate) fn certificate_lifetime(cluster: &Cluster, root: &MetaState) -> Durat
 
 /// Returns the authority that issues certificates.
 pub(crate) fn issuer(cluster: &Cluster, root: &MetaState) -> Result<tls::Authority, CallError> {
-    let message = match cluster.registry.credentials.issuer(root.security()) {
+    let message = match cluster.registry.credentials.issuer(root.access().security()) {
         Some(Ok(authority)) => return Ok(authority),
         Some(Err(error)) => format!("this master cannot use the certificate authority: {error}"),
         None => "the cluster has no certificate authority: `mooseng tls set optional` creates one".into(),

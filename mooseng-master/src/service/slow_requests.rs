@@ -16,7 +16,7 @@ use crate::write_lease::NO_SESSION;
 const NAMED_MAX: usize = 3;
 
 fn name_sessions(group: &Group, sessions: impl IntoIterator<Item = SessionId>) -> String {
-    let rows = group.state().sessions();
+    let rows = group.state().session_table().sessions();
     let name = |session: SessionId| {
         let name = rows.iter().find(|row| row.session == session).map_or("", |row| display_name(&row.name));
         format!("session {} ({name})", session.raw())

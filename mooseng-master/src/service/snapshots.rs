@@ -168,13 +168,18 @@ impl SnapshotHandler<'_> {
         }
         let was_holding = cutter.is_holding();
         // Writers must not be held for a cut that would be refused.
-        let may_cut = !state.is_moving_paths();
+        let may_cut = !state.path_table().is_moving_paths();
         cutter.retain(now, |cell| {
-            may_cut && state.snapshots().subscriber(cell).is_none_or(|subscriber| subscriber.open.is_none())
+            may_cut
+                && state
+                    .cuts()
+                    .snapshots()
+                    .subscriber(cell)
+                    .is_none_or(|subscriber| subscriber.open.is_none())
         });
         let mut stalled = BTreeSet::new();
         if cutter.is_active() {
-            let blockers = state.cut_blockers(RECALLS_MAX);
+            let blockers = state.cuts().cut_blockers(RECALLS_MAX);
             if state.format_version() >= FormatVersion::RESILIENCE {
                 let held = blockers
                     .iter()
@@ -194,8 +199,9 @@ impl SnapshotHandler<'_> {
         }
         let releases = (was_holding && !cutter.is_holding()) || cutter.has_exemptions();
         if let Some(subscribers) = cutter.take_proposal(now) {
-            let with_base =
-                |cell| (cell, state.snapshots().subscriber(cell).and_then(|subscriber| subscriber.base));
+            let with_base = |cell| {
+                (cell, state.cuts().snapshots().subscriber(cell).and_then(|subscriber| subscriber.base))
+            };
             let subscribers = subscribers.into_iter().map(with_base).collect();
             let key_limit = KEY_LIMIT_DEFAULT;
             let stalled = Vec::from_iter(stalled);
@@ -224,9 +230,9 @@ impl SnapshotHandler<'_> {
             return;
         }
         let state = group.state();
-        let open: Vec<_> = state.snapshots().open().collect();
-        let must_sweep = state.has_pins_to_sweep();
-        let pending = state.pending_clones(COPIES_MAX);
+        let open: Vec<_> = state.cuts().snapshots().open().collect();
+        let must_sweep = state.cuts().has_pins_to_sweep();
+        let pending = state.cuts().pending_clones(COPIES_MAX);
         work.is_clean = open.is_empty() && pending.is_empty() && !must_sweep;
         work.review_at = now + REVIEW_EVERY;
         for (extent, _) in pending {
@@ -238,9 +244,10 @@ impl SnapshotHandler<'_> {
         if open.is_empty() || self.cluster.is_young(now) {
             return;
         }
-        let (total, free) = self.cluster.registry.last_known_capacity_in(group.state().home_region(), now);
+        let (total, free) =
+            self.cluster.registry.last_known_capacity_in(group.state().cells().home_region(), now);
         for snapshot in open {
-            let bytes = group.state().preserved_bytes(snapshot);
+            let bytes = group.state().cuts().preserved_bytes(snapshot);
             let limit = budget(total, free);
             if bytes > limit {
                 let [bytes, limit] = [bytes, limit].map(|count| count.div_ceil(1 << 20));
@@ -256,7 +263,7 @@ impl SnapshotHandler<'_> {
     /// Ends the rounds on a snapshot, so that writers may continue or space is freed.
     fn abandon_snapshot(&mut self, group: &mut Group, snapshot: SnapshotId, reason: &str) {
         let abandonments = &mut self.work.abandonments;
-        let subscribers = group.state().snapshots().subscribers.iter();
+        let subscribers = group.state().cuts().snapshots().subscribers.iter();
         for (subscriber, _) in subscribers.filter(|(_, subscriber)| subscriber.open == Some(snapshot)) {
             let last = abandonments.get(subscriber);
             if last.is_none_or(|last| last.snapshot != snapshot) {

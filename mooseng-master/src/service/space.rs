@@ -90,7 +90,7 @@ impl Space<'_> {
 
     /// Whether new data of the file finds no server because of an outage, and not because the class is full.
     pub(super) fn awaits_servers(&self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
-        let class = state.class_for(inode);
+        let class = state.goals().class_for(inode);
         let is_serving = |server: &KnownServer| server.is_up(now) && server.mode == ServerMode::Normal;
         let none_serves = self.placeable(state, class.as_ref(), |_, server| is_serving(server)) == 0;
         self.placeable(state, class.as_ref(), |id, server| {
@@ -113,18 +113,18 @@ impl Space<'_> {
             let is_away = !is_serving && server.mode != ServerMode::Draining;
             is_away && may_have_room && self.may_return(id, server, now)
         };
-        self.placeable(state, state.class_for(inode).as_ref(), is_awaited) > 0
+        self.placeable(state, state.goals().class_for(inode).as_ref(), is_awaited) > 0
     }
 
     /// Whether a server that the file's class may use has copies to delete, or has yet to report their space.
     pub(super) fn awaits_deletions(&self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
         let freeing = self.freeing_servers(state, now);
-        self.placeable(state, state.class_for(inode).as_ref(), |id, _| freeing.contains(&id)) > 0
+        self.placeable(state, state.goals().class_for(inode).as_ref(), |id, _| freeing.contains(&id)) > 0
     }
 
     /// Returns the servers that have copies to delete, or have yet to report their space.
     pub(super) fn freeing_servers(&self, state: &MetaState, now: Duration) -> BTreeSet<ServerId> {
-        let dead = state.dead_chunks(ChunkId::from_raw(0), EXAMINED_MAX);
+        let dead = state.chunk_table().dead_chunks(ChunkId::from_raw(0), EXAMINED_MAX);
         let is_freeing = |id: ServerId, server: &KnownServer| {
             // A new copy may be unreported, but one on a failed disk is never deleted.
             let is_sound = server.disks.iter().all(|disk| !disk.failed);
@@ -150,7 +150,7 @@ impl Space<'_> {
         full: &[u32],
         now: Duration,
     ) -> Vec<ServerId> {
-        let class = state.class_for(inode);
+        let class = state.goals().class_for(inode);
         let mut short = Vec::new();
         for (id, server) in self.cluster.registry.of_cell(state) {
             let takes_copies = server.mode == ServerMode::Normal
@@ -170,8 +170,8 @@ impl Space<'_> {
 
     /// Returns at least the bytes that the trash of all cells takes on the chunkservers. It is exact only for a small trash.
     fn trash_bytes_max(&self, state: &MetaState) -> u64 {
-        let has_retention = || state.classes().iter().any(|(_, class)| class.trash_retention_s > 0);
-        let objects = state.trash_from(TrashPosition::FIRST, EXAMINED_MAX);
+        let has_retention = || state.goals().classes().iter().any(|(_, class)| class.trash_retention_s > 0);
+        let objects = state.namespace().trash_from(TrashPosition::FIRST, EXAMINED_MAX);
         if objects.len() == EXAMINED_MAX
             || (self.cluster.trash_claims.has_other_cells(state.cell()) && has_retention())
         {
@@ -179,8 +179,8 @@ impl Space<'_> {
         }
         let mut total = 0u64;
         for object in objects {
-            let Ok(attr) = state.attributes(object.inode) else { continue };
-            let first = state.extents_from(object.inode, ChunkIndex::from_raw(0), 1);
+            let Ok(attr) = state.namespace().attributes(object.inode) else { continue };
+            let first = state.shared_chunks().extents_from(object.inode, ChunkIndex::from_raw(0), 1);
             let Some((chunk, row)) = first.first() else { continue };
             let replicas = row.layout.replicas(*chunk).count() as u64;
             let per_replica = attr.allocated().unwrap_or(attr.size)
@@ -193,7 +193,7 @@ impl Space<'_> {
     /// Returns how many bytes of a file fit on the servers that its class may use. If they are too few for
     /// its goal, writes continue with fewer copies.
     pub(super) fn free_bytes_for(&self, state: &MetaState, inode: InodeId, trash: Trash) -> u64 {
-        let class = state.class_for(inode);
+        let class = state.goals().class_for(inode);
         let is_usable = |id: ServerId, server: &KnownServer| {
             server.mode != ServerMode::Draining
                 && !self.is_gone(id)
@@ -227,8 +227,8 @@ impl Space<'_> {
         row: &ChunkRow,
         now: Duration,
     ) -> bool {
-        let class = state.class_for(row.inode);
-        let length = state.copy_length(row);
+        let class = state.goals().class_for(row.inode);
+        let length = state.chunk_table().copy_length(row);
         let counts = |id, server: &KnownServer| server.mode != ServerMode::Draining && !self.is_gone(id);
         let fitting = self.placeable(state, class.as_ref(), |id, server| {
             let has_copy = self.cluster.registry.copy(id, ReplicaId::full_copy(chunk)).is_some();

@@ -109,7 +109,7 @@ impl Timelines {
 
     /// Whether a cell is known to be behind the chunkservers, and no operator has confirmed that.
     pub(super) fn holds_deletions(&self, group: &Group, now: Duration) -> bool {
-        group.state().timeline().holds_deletions || self.rollback(group, now).is_some()
+        group.state().timelines().timeline().holds_deletions || self.rollback(group, now).is_some()
     }
 
     /// Refuses the changes of clients, and new chunkservers, while their cell awaits a timeline.
@@ -143,7 +143,7 @@ impl Timelines {
         let mark = |group: &Group| pb::TimelineMark {
             cell: group.cell().raw().into(),
             epoch: group.members().epoch,
-            timeline: group.state().timeline().id,
+            timeline: group.state().timelines().timeline().id,
             position: group.state().mark().encode().into(),
             highest_chunk: 0,
         };
@@ -173,7 +173,7 @@ impl Timelines {
                 "the metadata was restored or force-recovered, and may be behind the chunkservers; nothing is deleted until you run `mooseng cluster confirm-restore`"
             );
         }
-        let sessions = || state.sessions().into_iter().map(|row| row.session);
+        let sessions = || state.session_table().sessions().into_iter().map(|row| row.session);
         let last_old =
             *check.last_old_session.get_or_insert_with(|| sessions().max().unwrap_or(SessionId::from_raw(0)));
         check.is_running |= !has_timelines(group);
@@ -184,7 +184,7 @@ impl Timelines {
         check.next_proposal = now + PROPOSE_EVERY;
         let is_ended = |session: &SessionId| start.is_rollback() && *session <= last_old;
         let ended = sessions().filter(is_ended).take(ENDED_MAX).collect();
-        let number = state.timeline().number + 1;
+        let number = state.timelines().timeline().number + 1;
         let id = cluster.entropy.next_u64();
         let command = TimelineCommand::Begin { number, id, start, ended }.into();
         group.enqueue(Proposal::own(command, Ticket::UNAWAITED));

@@ -92,7 +92,7 @@ impl Tokens {
             expiry_unix_s: date_unix_s + TOKEN_SECONDS,
         };
         debug_assert!(token.base_version <= token.version, "no copy could take part in {token:?}");
-        let origin = if token.create { state.origin_of(grant.chunk) } else { 0 };
+        let origin = if token.create { state.timelines().origin_of(grant.chunk) } else { 0 };
         Bytes::copy_from_slice(&self.key.sign_with_origin(&token, origin))
     }
 

@@ -55,7 +55,7 @@ impl Placer<'_> {
 
     /// Whether the cell's trash has objects that may be purged, or had some whose space may not be free yet.
     fn may_have_trash(&self, state: &MetaState, now: Duration) -> bool {
-        let has_objects = !state.trash_from(TrashPosition::FIRST, 1).is_empty();
+        let has_objects = !state.namespace().trash_from(TrashPosition::FIRST, 1).is_empty();
         let has_purged = self.ledger.trash_search.has_purged_within(SPACE_WAIT_MAX, now);
         (has_objects || has_purged) && !self.ledger.holds_deletions
     }
@@ -73,7 +73,8 @@ impl Placer<'_> {
         let mut wanted = Vec::new();
         let mut total_bytes = 0u64;
         for &(id, since) in claims {
-            let server = self.cluster.registry.get(id).filter(|server| state.stores_in(&server.place.region));
+            let server =
+                self.cluster.registry.get(id).filter(|server| state.cells().stores_in(&server.place.region));
             match server {
                 Some(server) if !search.is_exhausted(id, since) => {
                     wanted.push(id);

@@ -24,13 +24,14 @@ pub(super) fn charges(
     is_wanted: impl Fn(Account) -> bool,
 ) -> Vec<Unlinked> {
     let of_file = |inode| {
-        let mut charges = state.quota_charges(inode);
+        let mut charges = state.accounts().quota_charges(inode);
         charges.retain(|(account, _)| is_wanted(*account));
         let counted = (!charges.is_empty() && sessions.is_open(inode)).then_some(charges);
         counted.into_iter().flatten().map(move |(account, bytes)| Unlinked { inode, account, bytes })
     };
     state
-        .orphans(if state.quota_count() == 0 { 0 } else { EXAMINED_MAX })
+        .namespace()
+        .orphans(if state.accounts().quota_count() == 0 { 0 } else { EXAMINED_MAX })
         .into_iter()
         .flat_map(of_file)
         .collect()

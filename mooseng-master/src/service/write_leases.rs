@@ -53,7 +53,7 @@ impl Parking<'_> {
         let is_lost = |chunk| Readability::of(chunk, state, registry, self.ledger, now) == Readability::Lost;
         lease.holder == NO_SESSION
             && missing_at(state, self.ledger, at).is_some_and(is_lost)
-            && state.needs_copy(at)
+            && state.shared_chunks().needs_copy(at)
             && !self.ledger.holds_deletions
             && !self.search.is_some_and(|search| search.may_supply(at))
     }
@@ -122,7 +122,7 @@ impl Parking<'_> {
         if lease.holder != NO_SESSION {
             return self.recaller.recall(state, lease.inode, lease.index, now);
         }
-        let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
+        let found = state.chunk_table().locate(lease.inode, lease.index, 1).unwrap_or_default();
         if let Some(chunk) = found.first().and_then(|(_, chunk, row)| chunk_to_decode(state, *chunk, row)) {
             self.ledger.request_decode(chunk, now);
         }

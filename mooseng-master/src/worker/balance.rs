@@ -187,7 +187,7 @@ fn end_transfers(round: &mut Round<'_>) -> Vec<(ChunkId, Transfer)> {
             let has: Vec<ServerId> = row.layout.replicas(*chunk).map(|(server, _)| server).collect();
             let wanted = || {
                 let goals = round.inspector().demand(*chunk, &row).while_written();
-                copies_wanted(&goals, &has, &[], round.registry, state.home_region())
+                copies_wanted(&goals, &has, &[], round.registry, state.cells().home_region())
             };
             transfer.is_over(&has, row.layout.code().map_or_else(wanted, |_| has.len()))
         });
@@ -250,7 +250,7 @@ fn target(
                 return None;
             }
             let goals = round.inspector().demand(chunk, &row).while_written();
-            let bytes = round.state().copy_length(&row);
+            let bytes = round.state().chunk_table().copy_length(&row);
             let suits = |to| {
                 !listed.contains(&to)
                     && is_open(to)
@@ -267,7 +267,7 @@ fn target(
             let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
             let index = u8::try_from(listed.iter().position(|server| *server == from)? + 1).ok()?;
             let demand = round.inspector().demand(chunk, &row);
-            let bytes = code.shard_length(index, round.state().copy_length(&row));
+            let bytes = code.shard_length(index, round.state().chunk_table().copy_length(&row));
             let suits = |to| {
                 !listed.contains(&to)
                     && is_open(to)

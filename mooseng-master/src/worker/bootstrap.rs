@@ -71,7 +71,7 @@ impl Worker for Bootstrap {
 fn cell_bootstrap(root: &MetaState, cell: &Cell) -> Option<InheritCommand> {
     let map = root.cell_map();
     let junction = map.junction_of(cell.id)?;
-    let directory = root.root_directory_from(junction.inode)?;
+    let directory = root.cells().root_directory_from(junction.inode)?;
     Some(InheritCommand::Bootstrap {
         settings: root.settings()?,
         region: cell.region.clone(),

@@ -61,14 +61,14 @@ impl ManageCells {
         };
         let is_alone =
             round.root.is_some_and(|root| root.group.state().cell_map().siblings(cell).next().is_none());
-        if attempt <= round.state().cell_state().answered_attempt
+        if attempt <= round.state().cells().cell_state().answered_attempt
             || round.state().members().is_some_and(|members| has_peers(members) || !is_alone)
         {
             return;
         }
         let since = self.unanswered.filter(|(known, _)| *known == attempt).map_or(round.now, |(_, at)| at);
         self.unanswered = Some((attempt, since));
-        if round.state().orphans(1).is_empty() || round.now >= since + REAP_WAIT {
+        if round.state().namespace().orphans(1).is_empty() || round.now >= since + REAP_WAIT {
             round.propose(CellCommand::Seal { cell, attempt });
         }
     }

@@ -35,7 +35,7 @@ impl Worker for ManageCertificates {
         let seen = round.registry.credentials.unrecorded(state, round.wall, NODE_BATCH_MAX);
         if !seen.is_empty() {
             // A full table may refuse them, and would do so again.
-            if state.node_certificates().len() + seen.len() > NODES_MAX {
+            if state.access().node_certificates().len() + seen.len() > NODES_MAX {
                 round.registry.credentials.abandon(&seen);
             }
             round.propose(SecurityCommand::RecordNodes(seen));
@@ -44,11 +44,11 @@ impl Worker for ManageCertificates {
             return;
         }
         self.next_maintenance = round.now + MAINTENANCE_INTERVAL;
-        if state.security().mode != TlsMode::Off {
+        if state.access().security().mode != TlsMode::Off {
             ensure_authority(round, settings.cluster);
         }
         let expired_before = forget_before(round.wall);
-        if state.has_forgettable_nodes(expired_before) {
+        if state.access().has_forgettable_nodes(expired_before) {
             round.propose(SecurityCommand::ExpireNodes { expired_before });
         }
     }
@@ -57,7 +57,7 @@ impl Worker for ManageCertificates {
 /// Proposes a new certificate authority if the cluster has none.
 pub(super) fn ensure_authority(round: &mut Round<'_>, cluster: ClusterId) {
     let credentials = &round.registry.credentials;
-    if !round.state().security().authorities.is_empty() || !credentials.has_cluster_key() {
+    if !round.state().access().security().authorities.is_empty() || !credentials.has_cluster_key() {
         return;
     }
     match tls::Authority::generate(cluster, round.wall)

@@ -14,7 +14,7 @@ impl Worker for CountUsage {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        if round.state().has_usage_work() {
+        if round.state().accounts().has_usage_work() {
             round.propose(ClusterCommand::AdvanceUsage);
         }
     }

@@ -47,16 +47,16 @@ impl Worker for DeleteDeadChunks {
             self.repeated = round.now;
             round.registry.clear_deletions_of(round.group.cell());
         }
-        let dead = round.state().dead_chunks(ChunkId::from_raw(self.from), DEAD_MAX);
+        let dead = round.state().chunk_table().dead_chunks(ChunkId::from_raw(self.from), DEAD_MAX);
         self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |dead| dead.0.raw() + 1) };
         let mut deleted = Vec::new();
         let mut deleted_replicas = Vec::new();
         let mut server_commands: Vec<(ServerId, Vec<ReplicaId>)> = Vec::new();
-        if let Some(chunk) = round.state().spared_chunk() {
+        if let Some(chunk) = round.state().chunk_table().spared_chunk() {
             self.report(chunk);
         }
         for (chunk, mut replicas) in dead {
-            if round.state().is_in_use(chunk) {
+            if round.state().chunk_table().is_in_use(chunk) {
                 self.report(chunk);
                 continue;
             }

@@ -57,7 +57,7 @@ impl Worker for EmptyTrash {
 
     fn work(&mut self, round: &mut Round<'_>) {
         let steady = round.group.steady_time(Now { mono: round.now, wall: round.wall });
-        let expired = round.state().trash_ending_by(steady, PURGE_MAX);
+        let expired = round.state().namespace().trash_ending_by(steady, PURGE_MAX);
         if !expired.is_empty() {
             round.propose(TrashCommand::Purge { inodes: expired });
         }

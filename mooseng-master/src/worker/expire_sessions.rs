@@ -18,7 +18,7 @@ pub(crate) const REVOKED_SILENCE: Duration = Duration::from_millis(2500);
 const GATEWAY_RECLAIM: Duration = Duration::from_secs(30 * 60);
 
 fn only_gateways(state: &MetaState, sessions: &[SessionId]) -> Vec<SessionId> {
-    let rows = if sessions.is_empty() { Vec::new() } else { state.sessions() };
+    let rows = if sessions.is_empty() { Vec::new() } else { state.session_table().sessions() };
     let gateways = rows.iter().filter(|row| s3::is_gateway_session(&row.name));
     gateways.map(|row| row.session).filter(|id| sessions.contains(id)).collect()
 }
@@ -33,12 +33,12 @@ pub(super) struct ExpireSessions {
 /// client key only lapse, because the key may be allowed again and their unwritten data would be lost.
 fn expel_revoked(round: &mut Round<'_>) {
     let root = round.root.map_or(round.group, |root| root.group).state();
-    let security = root.security();
+    let security = root.access().security();
     for (session, credential) in round.sessions.departed(round.now, REVOKED_SILENCE) {
         let is_revoked = credential.certificate.as_ref().is_some_and(|certificate| {
             security.revoked_nodes.contains_key(&certificate.node)
                 || (certificate.export != 0
-                    && root.export_by_id(ExportId::from_raw(certificate.export)).is_none())
+                    && root.access().export_by_id(ExportId::from_raw(certificate.export)).is_none())
         });
         if is_revoked {
             tracing::warn!(%session, "closing the session of a revoked client; its uncommitted data is lost");
@@ -76,7 +76,7 @@ impl Worker for ExpireSessions {
             round.propose(ClusterCommand::CloseSession { session });
         }
         for session in round.sessions.timed_out(until, self.timeout) {
-            if round.state().session_is_active(session) {
+            if round.state().session_table().session_is_active(session) {
                 tracing::info!(%session, "a session timed out; its client may reclaim it");
                 // Marked before the entry is applied, so that the session gets no read lease in between.
                 round.sessions.lapsed(session, Duration::ZERO, round.now);

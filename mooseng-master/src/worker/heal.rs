@@ -94,7 +94,7 @@ impl Heal {
             round.ledger.sweeps.follow_server(server, round.ledger.availabilities.of(server));
         }
         let takes_copies = |(id, server): &(ServerId, &KnownServer)| {
-            server.mode_for(round.state().home_region()) == ServerMode::Normal
+            server.mode_for(round.state().cells().home_region()) == ServerMode::Normal
                 && round.ledger.availabilities.of(*id) == Availability::Serving
         };
         round.ledger.places = round.registry.iter().filter(takes_copies).count();
@@ -124,11 +124,11 @@ impl Heal {
         let delays = |(id, class): (ClassId, StorageClass)| {
             let archived = class.archive.is_some().then_some(class.archive_delay_s);
             let trashed = class.trash.is_some().then_some(class.trash_retention_s);
-            let is_used = round.state().objects_of(id) != Some(0);
+            let is_used = round.state().goals().objects_of(id) != Some(0);
             let coded = (class.is_coded() && is_used).then_some(encode_delay_s);
             [archived, trashed.filter(|retention| *retention > 0), coded].into_iter().flatten().min()
         };
-        let shortest = round.state().classes().into_iter().filter_map(delays).min();
+        let shortest = round.state().goals().classes().into_iter().filter_map(delays).min();
         let shortest = shortest.map(|delay_s| Duration::from_secs(delay_s.into()));
         if shortest.is_some() {
             round.ledger.sweeps.request(Scope::Ageing);
@@ -172,7 +172,7 @@ impl Heal {
             self.has_marks = false;
             return;
         }
-        let goal = round.state().common_goal();
+        let goal = round.state().goals().common_goal();
         let mut examiner = Examiner { round, jobs: &mut self.jobs, runs: &mut self.runs, goal };
         self.has_marks = examiner.examine_marks(limit);
         if let Some(sweep) = examiner.round.ledger.sweeps.take(pace) {

@@ -30,7 +30,7 @@ impl ImportChunks {
     /// Drops the uncommitted chunks that a drain would wait for, and the replacements that no job wants.
     fn sweep(&mut self, round: &mut Round<'_>) {
         self.sweep_at = round.now + SWEEP_EVERY;
-        let mut staged = round.state().staged_chunks(self.sweep_from.as_ref(), STAGE_STEPS_MAX + 1);
+        let mut staged = round.state().imports().staged_chunks(self.sweep_from.as_ref(), STAGE_STEPS_MAX + 1);
         self.sweep_from = if staged.len() > STAGE_STEPS_MAX { staged.pop() } else { None };
         let mut dropped: BTreeMap<CellId, Vec<StageStep>> = BTreeMap::new();
         for StagedChunk { source, position, chunk } in staged {
@@ -96,8 +96,11 @@ fn readability(round: &Round<'_>, chunk: ChunkId) -> Readability {
 fn is_lost(round: &Round<'_>, wanted: &WantedExtent) -> bool {
     let state = round.state();
     let at = wanted.position();
-    state.extent_to_refetch(at) == Some(*wanted)
-        && state.placed_chunk(at).is_some_and(|(chunk, _)| readability(round, chunk).needs_replacement())
+    state.imports().extent_to_refetch(at) == Some(*wanted)
+        && state
+            .imports()
+            .placed_chunk(at)
+            .is_some_and(|(chunk, _)| readability(round, chunk).needs_replacement())
 }
 
 /// Gives their files the replacements that were finished in this turn.
@@ -167,10 +170,10 @@ pub(crate) struct StagedExtents<'a> {
 
 impl StagedExtents<'_> {
     fn staged(&self, wanted: &WantedExtent) -> Staged {
-        if self.state.is_omitted(self.source, wanted) {
+        if self.state.imports().is_omitted(self.source, wanted) {
             return Staged::Needless;
         }
-        let Some((chunk, row)) = self.state.staged_for(self.source, wanted) else {
+        let Some((chunk, row)) = self.state.imports().staged_for(self.source, wanted) else {
             return Staged::None;
         };
         let servers: Vec<_> = row.layout.replicas(chunk).map(|(server, _)| server).collect();
@@ -204,7 +207,7 @@ impl StagedExtents<'_> {
 
 impl RoundExtents for StagedExtents<'_> {
     fn wanted(&self, after: Option<Position>, limit: usize) -> Vec<WantedExtent> {
-        self.state.wanted_extents(self.source, after, limit)
+        self.state.imports().wanted_extents(self.source, after, limit)
     }
 
     fn is_staged(&self, wanted: &WantedExtent) -> bool {
@@ -244,29 +247,30 @@ impl ImportView for View<'_, '_> {
     }
 
     fn local_source(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
-        self.first_readable(&self.round.state().chunks_with(wanted))
+        self.first_readable(&self.round.state().imports().chunks_with(wanted))
     }
 
     fn base(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
-        self.first_readable(&self.round.state().bases_for(self.source, wanted))
+        self.first_readable(&self.round.state().imports().bases_for(self.source, wanted))
     }
 
     fn is_unchanged(&self, wanted: &WantedExtent) -> bool {
-        self.first_readable(self.round.state().unchanged_chunk(self.source, wanted).as_slice()).is_some()
+        self.first_readable(self.round.state().imports().unchanged_chunk(self.source, wanted).as_slice())
+            .is_some()
     }
 
     fn patch_base(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
-        self.first_readable(self.round.state().patch_base_for(self.source, wanted).as_slice())
+        self.first_readable(self.round.state().imports().patch_base_for(self.source, wanted).as_slice())
     }
 
     fn patched(&self, wanted: &WantedExtent) -> Option<ByteRanges> {
-        Some(self.round.state().staged_for(self.source, wanted)?.1.below?.patched)
+        Some(self.round.state().imports().staged_for(self.source, wanted)?.1.below?.patched)
     }
 
     fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {
         let state = self.round.state();
         let round = &*self.round;
-        let class = state.class_or_default(wanted.class).ok_or(ImportProblem::NoServer)?;
+        let class = state.goals().class_or_default(wanted.class).ok_or(ImportProblem::NoServer)?;
         let mut candidates = round.registry.candidates_for(state, round.now, avoid);
         candidates
             .retain(|candidate| round.ledger.availabilities.of(candidate.server) == Availability::Serving);

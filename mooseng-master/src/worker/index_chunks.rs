@@ -14,7 +14,7 @@ impl Worker for IndexChunks {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        if let Some(from) = round.state().next_to_index() {
+        if let Some(from) = round.state().chunk_table().next_to_index() {
             round.propose(ClusterCommand::IndexChunks { from, count: INDEX_MAX });
         }
     }

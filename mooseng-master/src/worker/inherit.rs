@@ -54,7 +54,7 @@ impl Worker for Inherit {
         let from = root.position();
         let is_started = own.settings().is_some() || all_masters_vote(round.group);
         // An earlier leader may have had a newer copy of the root cell.
-        let is_behind = own.inherited().is_some_and(|inherited| inherited > from);
+        let is_behind = own.cells().inherited().is_some_and(|inherited| inherited > from);
         if theirs.cell_map().cell(own.cell()).is_none() || !is_started || is_behind {
             return;
         }
@@ -64,7 +64,7 @@ impl Worker for Inherit {
             if own.format_version() < theirs.format_version() {
                 return round.propose(ClusterCommand::RaiseLevel { level: theirs.format_version() });
             }
-            let rows = own.rows_to_inherit(theirs);
+            let rows = own.cells().rows_to_inherit(theirs);
             if !rows.is_empty() && own.format_version() >= FormatVersion::CELLS {
                 self.compared = None;
                 return round.propose(InheritCommand::Rows { from, rows });

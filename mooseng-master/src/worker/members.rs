@@ -41,7 +41,7 @@ impl Worker for FollowMembers {
             return round.propose(step);
         }
         let own = state.role();
-        let seal = state.cell_state();
+        let seal = state.cells().cell_state();
         // The last member is removed like any other cell: only if it is empty.
         let is_last = own.stage == RoleStage::Steady && map.siblings(cell).next().is_none();
         if seal.is_sealed || is_last {
@@ -52,17 +52,18 @@ impl Worker for FollowMembers {
             _ => None,
         };
         if let Some(attempt) = attempt
-            && !state.trash_ending_by(TimeNs::from_raw(i64::MAX), 1).is_empty()
+            && !state.namespace().trash_ending_by(TimeNs::from_raw(i64::MAX), 1).is_empty()
         {
             let steps = round.ledger.promotion.keep_for_trash(cell, attempt);
             return steps.into_iter().for_each(|step| round.propose(step));
         }
-        let sessions = if own.flush_attempt().is_some() { state.sessions() } else { Vec::new() };
+        let sessions =
+            if own.flush_attempt().is_some() { state.session_table().sessions() } else { Vec::new() };
         let has_nothing_unique = own.stage == RoleStage::Frozen
-            && state.has_nothing_unique()
+            && state.cells().has_nothing_unique()
             && (state.totals().inodes <= 1
                 || members.peers.iter().any(|peer| round.reports.can_replace(*peer, state, round.now)))
-            && state.sources().iter().all(|(_, source)| !source.is_installing());
+            && state.imports().sources().iter().all(|(_, source)| !source.is_installing());
         let view = Departure { own, attempt, sessions: &sessions, has_nothing_unique };
         if let Some(step) = round.ledger.promotion.next_departure(round.now, &view) {
             // The log knows only acknowledgements, and would seal a frozen member whose peers lack data.

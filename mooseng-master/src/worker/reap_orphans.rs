@@ -42,12 +42,12 @@ impl Worker for ReapOrphans {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        let horizon = *self.horizon.get_or_insert(round.state().inode_horizon());
+        let horizon = *self.horizon.get_or_insert(round.state().path_table().inode_horizon());
         if round.sessions.all_listed() {
             self.inherited = Some(BTreeSet::new());
         }
         let inherited = self.inherited.get_or_insert_with(|| {
-            let orphans = round.state().orphans(INHERITED_MAX);
+            let orphans = round.state().namespace().orphans(INHERITED_MAX);
             round.sessions.inherit_orphans(&orphans);
             orphans.into_iter().collect()
         });
@@ -57,9 +57,11 @@ impl Worker for ReapOrphans {
         if unconfirmed.is_unconfined || (is_incomplete && unlisted.is_unconfined) {
             return;
         }
-        let orphans = round.state().orphans_from(InodeId::from_raw(self.next), ORPHANS_MAX);
+        let orphans = round.state().namespace().orphans_from(InodeId::from_raw(self.next), ORPHANS_MAX);
         let is_inherited = |inode: &InodeId| {
-            is_incomplete || inherited.contains(inode) || round.state().is_displaced_below(*inode, horizon)
+            is_incomplete
+                || inherited.contains(inode)
+                || round.state().path_table().is_displaced_below(*inode, horizon)
         };
         let may_be_open = |inode: &InodeId| {
             round.sessions.is_open(*inode)
@@ -69,8 +71,8 @@ impl Worker for ReapOrphans {
         };
         let is_unused = |inode: &InodeId| {
             !may_be_open(inode)
-                && !round.state().is_expected_by_round(*inode)
-                && !round.state().awaits_commit(*inode)
+                && !round.state().imports().is_expected_by_round(*inode)
+                && !round.state().path_table().awaits_commit(*inode)
         };
         let inodes: Vec<InodeId> = orphans.iter().copied().filter(is_unused).take(REAP_MAX).collect();
         // A full command, or a full page, may have left more behind it.

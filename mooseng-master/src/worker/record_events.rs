@@ -52,7 +52,7 @@ impl Worker for RecordEvents {
             return;
         }
         self.next = round.now + OBSERVE_EVERY;
-        let recorded = self.recorded.get_or_insert_with(|| round.state().event_subjects());
+        let recorded = self.recorded.get_or_insert_with(|| round.state().event_log().event_subjects());
         let mut seen = vec![leader(round)];
         let is_root = round.group.cell() == CellId::ROOT;
         if is_root {

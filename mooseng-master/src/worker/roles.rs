@@ -29,7 +29,8 @@ impl Worker for FollowRoles {
         if own.role == Role::NONE && others.is_empty() {
             return;
         }
-        let sessions = if own.flush_attempt().is_some() { state.sessions() } else { Vec::new() };
+        let sessions =
+            if own.flush_attempt().is_some() { state.session_table().sessions() } else { Vec::new() };
         let reported = |cell| {
             Some((round.reports.fresh(cell, round.now)?.role.state, round.reports.age(cell, round.now)?))
         };
@@ -44,8 +45,8 @@ impl Worker for FollowRoles {
                 .successor
                 .is_some_and(|successor| round.reports.can_replace(successor, state, round.now)),
             has_old_round: own.stage != RoleStage::Steady
-                && state.sources().iter().any(|(_, source)| source.round.is_some()),
-            is_preserved: state.failback().is_some_and(|failback| failback.is_done()),
+                && state.imports().sources().iter().any(|(_, source)| source.round.is_some()),
+            is_preserved: state.cells().failback().is_some_and(|failback| failback.is_done()),
         };
         let step = round.ledger.promotion.next(round.now, &view);
         match step {
@@ -74,7 +75,7 @@ fn adopt_base(round: &mut Round<'_>) {
     if report.role.state.role != role || report.role.state.stage == RoleStage::TakingOver {
         return;
     }
-    let time = round.state().handed_over_at().unwrap_or_default();
+    let time = round.state().cells().handed_over_at().unwrap_or_default();
     let base = report.role.bases.iter().find(|(subscriber, _)| *subscriber == cell);
     let cut = base.map(|&(_, snapshot)| SourceCut { epoch: report.epoch, snapshot, time });
     round.propose(InstallCommand { source: role.primary, step: InstallStep::SetInstalled { cut } });
@@ -96,7 +97,7 @@ fn describe(state: &MetaState, Step { command, problem }: &Step) -> Option<Strin
         (RoleCommand::Follow(role), _) if own.role != Role::NONE => {
             format!("cell {} is the primary of generation {}", role.primary.raw(), role.generation)
         }
-        (RoleCommand::EndFailback, _) => match state.failback()? {
+        (RoleCommand::EndFailback, _) => match state.cells().failback()? {
             kept if kept.files == 0 => format!("failback: cell {cell} is a mirror, and had no changed files"),
             kept => format!(
                 "failback: cell {cell} is a mirror, and kept {} changed files ({}) in its lost+found",

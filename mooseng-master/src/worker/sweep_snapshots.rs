@@ -30,7 +30,7 @@ impl Worker for SweepSnapshots {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        let removed = round.group.state().removed_snapshots();
+        let removed = round.group.state().trees().removed_snapshots();
         self.batch.retain(|number| removed.contains(number));
         match self.batch.front() {
             None => {
@@ -40,8 +40,10 @@ impl Worker for SweepSnapshots {
             Some(number) if self.due <= round.now => round.propose(TreeCommand::Sweep(*number)),
             Some(_) => {}
         }
-        if let Some(number) =
-            round.state().expired_snapshot(round.group.steady_time(Now { mono: round.now, wall: round.wall }))
+        if let Some(number) = round
+            .state()
+            .trees()
+            .expired_snapshot(round.group.steady_time(Now { mono: round.now, wall: round.wall }))
         {
             round.propose(TreeCommand::Remove(number));
         }

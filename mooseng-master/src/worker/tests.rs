@@ -150,7 +150,7 @@ fn dead_chunk_is_dropped_after_all_deletions() {
         let report = pb::ChunkReportRequest { server, lost, lost_parts, ..Default::default() };
         leader.call(100 + u64::from(server), &report).unwrap();
         pass(leader, Duration::from_secs(1));
-        leader.core.state().dead_chunks(chunk, 9).len()
+        leader.core.state().chunk_table().dead_chunks(chunk, 9).len()
     };
     assert_eq!(gone(&mut leader, 1, vec![99], Vec::new()), 1, "the shard is still there");
     assert_eq!(gone(&mut leader, 2, vec![99], Vec::new()), 1);
@@ -170,14 +170,15 @@ fn upgrade_builds_server_to_chunk_index() {
     let rows = (1000..1000 + u64::from(INDEX_MAX)).map(row).collect();
     leader.core.state().store().write(&Batch { applied_index: 0, rows });
     pass(&mut leader, Duration::from_secs(1));
-    assert_eq!(leader.core.state().next_to_index(), None, "not at this format version");
+    assert_eq!(leader.core.state().chunk_table().next_to_index(), None, "not at this format version");
     let command = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY }.into();
     let proposal = Proposal::own(command, Ticket(u64::MAX));
     leader.core.groups.root_mut().enqueue(proposal);
     pass(&mut leader, Duration::from_secs(1));
     let state = leader.core.state();
-    assert!(state.is_indexed());
-    let held = |server| state.replicas_on(ServerId::from_raw(server), None, usize::MAX).unwrap();
+    assert!(state.chunk_table().is_indexed());
+    let held =
+        |server| state.chunk_table().replicas_on(ServerId::from_raw(server), None, usize::MAX).unwrap();
     assert_eq!(held(1), [ReplicaId::full_copy(ChunkId::from_raw(grant.chunk))]);
     assert_eq!(held(2).len(), 1 + INDEX_MAX as usize);
     let index = state.applied_index();

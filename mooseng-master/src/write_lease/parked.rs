@@ -79,10 +79,13 @@ pub(crate) fn blocking_lease(
     proposal: &Proposal,
 ) -> Option<LeaseConflict> {
     let id = proposal.request?.id;
-    if !state.session_is_active(id.session) || state.stored_reply(id).is_some() {
+    if !state.session_table().session_is_active(id.session)
+        || state.session_table().stored_reply(id).is_some()
+    {
         return None;
     }
     state
+        .session_table()
         .lease_conflict(&proposal.command)
         .or_else(|| blocking_chunk(state, quiescer, cutter, &proposal.command))
         .or_else(|| blocking_pin(state, &proposal.command))
@@ -91,17 +94,21 @@ pub(crate) fn blocking_lease(
 /// Blocks the writers of a pinned chunk until it is cloned. They include a holder whose lease a cut has suspended.
 pub(crate) fn blocking_pin(state: &MetaState, command: &Command) -> Option<LeaseConflict> {
     let pinned = |inode, index| {
-        state.extent_to_clone((inode, index)).map(|_| LeaseConflict { inode, index, holder: NO_SESSION })
+        state.cuts().extent_to_clone((inode, index)).map(|_| LeaseConflict {
+            inode,
+            index,
+            holder: NO_SESSION,
+        })
     };
     let Command::Content(command) = command else { return None };
     match command {
         ContentCommand::GrantWrite { inode, index, candidates, .. } => {
             let blocking = pinned(*inode, *index)?;
-            state.awaits_clone((*inode, *index), !candidates.is_empty()).then_some(blocking)
+            state.cuts().awaits_clone((*inode, *index), !candidates.is_empty()).then_some(blocking)
         }
         ContentCommand::GrantParts { inode, index, .. } => {
             let blocking = pinned(*inode, *index)?;
-            state.awaits_clone((*inode, *index), true).then_some(blocking)
+            state.cuts().awaits_clone((*inode, *index), true).then_some(blocking)
         }
         ContentCommand::JoinChain { inode, chunk, .. } => pinned(*inode, state.chunk(*chunk)?.index),
         ContentCommand::CommitWrite { inode, chunks, .. } => {
@@ -130,7 +137,7 @@ fn blocking_chunk(
     if !quiescer.is_holding() && state.format_version() < FormatVersion::CODES {
         return None;
     }
-    let found = state.locate(inode, index, 1).ok()?;
+    let found = state.chunk_table().locate(inode, index, 1).ok()?;
     let is_held = match found.first().filter(|(at, ..)| *at == index) {
         None => cutter.holds(session),
         Some((_, _, row)) if row.lease.is_some() => false,
@@ -138,7 +145,7 @@ fn blocking_chunk(
             cutter.holds(session)
                 || chunk_to_decode(state, *chunk, row).is_some()
                 || quiescer.is_held(*chunk)
-                || row.below.is_some() && state.needs_copy((inode, index))
+                || row.below.is_some() && state.shared_chunks().needs_copy((inode, index))
         }
     };
     is_held.then_some(LeaseConflict { inode, index, holder: NO_SESSION })
@@ -148,7 +155,10 @@ fn blocking_chunk(
 pub(crate) fn chunk_to_decode(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<ChunkId> {
     match &row.below {
         Some(below) => {
-            let is_own = || !state.is_immutable(chunk, row) && !state.needs_copy((row.inode, row.index));
+            let is_own = || {
+                !state.shared_chunks().is_immutable(chunk, row)
+                    && !state.shared_chunks().needs_copy((row.inode, row.index))
+            };
             (row.is_full() && row.lease.is_none() && is_own()).then_some(below.chunk)
         }
         None => {

@@ -166,7 +166,7 @@ impl Recalls {
 /// Whether a lease is unchanged. This reads one row, whereas checking a truncation would read all rows past the new
 /// end.
 pub(crate) fn is_held(state: &MetaState, lease: LeaseConflict) -> bool {
-    let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
+    let found = state.chunk_table().locate(lease.inode, lease.index, 1).unwrap_or_default();
     found.iter().any(|(_, _, row)| row.lease == Some(lease.holder))
 }
 

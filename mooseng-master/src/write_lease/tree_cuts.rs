@@ -77,7 +77,7 @@ impl Cut {
                 return self.delegated.is_empty();
             }
             let Some(delegated) = leases.known(now) else { return false };
-            let mut is_within = state.within(self.wanted.root);
+            let mut is_within = state.trees().within(self.wanted.root);
             self.delegated = delegated.filter(|inode| is_within(*inode)).collect();
             self.passes += 1;
         }
@@ -85,7 +85,7 @@ impl Cut {
 
     /// Returns whether chunks of lapsed sessions have yet to be copied. Other writers run meanwhile.
     fn awaits_stand_ins(&mut self, state: &MetaState, now: Duration, work: &mut CutWork) -> bool {
-        let missing = state.missing_stand_ins(self.wanted.root, COPIES_MAX);
+        let missing = state.trees().missing_stand_ins(self.wanted.root, COPIES_MAX);
         let Some(first) = missing.first() else { return false };
         work.releases_writers |= std::mem::take(&mut self.cutter).is_holding();
         self.blocker = Some(first.holder);
@@ -96,7 +96,7 @@ impl Cut {
 
     /// Recalls the write leases in the tree, and has the snapshot proposed once none is left.
     fn recall_write_leases(&mut self, state: &MetaState, now: Duration, rtt: Duration, work: &mut CutWork) {
-        let blockers = state.snapshot_blockers(self.wanted.root, RECALLS_MAX);
+        let blockers = state.trees().snapshot_blockers(self.wanted.root, RECALLS_MAX);
         let was_holding = self.cutter.is_holding();
         let recalls = self.cutter.turn(now, rtt, &blockers);
         self.blocker = recalls.first().map(|recall| recall.holder);
@@ -182,10 +182,12 @@ impl TreeCuts {
         else {
             return None;
         };
-        let is_held =
-            self.cuts.values().any(|cut| cut.cutter.holds(session) && state.within(cut.wanted.root)(inode))
-                && state.placed_chunk((inode, index)).is_none_or(|(_, row)| row.lease.is_none())
-                && state.stored_reply(proposal.request?.id).is_none();
+        let is_held = self
+            .cuts
+            .values()
+            .any(|cut| cut.cutter.holds(session) && state.trees().within(cut.wanted.root)(inode))
+            && state.imports().placed_chunk((inode, index)).is_none_or(|(_, row)| row.lease.is_none())
+            && state.session_table().stored_reply(proposal.request?.id).is_none();
         is_held.then_some(LeaseConflict { inode, index, holder: NO_SESSION })
     }
 }

@@ -15,7 +15,7 @@ use crate::staged_chunks::{Position, StagedChunk, WantedExtent};
 use crate::state::MetaState;
 
 impl MetaState {
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().locate`"))]
+    #[deprecated(note = "use `chunk_table().locate`")]
     #[doc(hidden)]
     pub fn locate(
         &self,
@@ -26,14 +26,14 @@ impl MetaState {
         self.chunk_table().locate(inode, first, count)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().patch_over`"))]
+    #[deprecated(note = "use `chunk_table().patch_over`")]
     #[doc(hidden)]
     #[must_use]
     pub fn patch_over(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
         self.chunk_table().patch_over(chunk, row)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().chunks_of`"))]
+    #[deprecated(note = "use `chunk_table().chunks_of`")]
     #[doc(hidden)]
     pub fn chunks_of(
         &self,
@@ -44,84 +44,84 @@ impl MetaState {
         self.chunk_table().chunks_of(inode, first, limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().chunks`"))]
+    #[deprecated(note = "use `chunk_table().chunks`")]
     #[doc(hidden)]
     #[must_use]
     pub fn chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
         self.chunk_table().chunks(from, limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().dead_chunks`"))]
+    #[deprecated(note = "use `chunk_table().dead_chunks`")]
     #[doc(hidden)]
     #[must_use]
     pub fn dead_chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Vec<(ServerId, ReplicaId)>)> {
         self.chunk_table().dead_chunks(from, limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().is_in_use`"))]
+    #[deprecated(note = "use `chunk_table().is_in_use`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_in_use(&self, chunk: ChunkId) -> bool {
         self.chunk_table().is_in_use(chunk)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().spared_chunk`"))]
+    #[deprecated(note = "use `chunk_table().spared_chunk`")]
     #[doc(hidden)]
     #[must_use]
     pub fn spared_chunk(&self) -> Option<ChunkId> {
         self.chunk_table().spared_chunk()
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().is_dead`"))]
+    #[deprecated(note = "use `chunk_table().is_dead`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_dead(&self, chunk: ChunkId) -> bool {
         self.chunk_table().is_dead(chunk)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().chunk_reservation`"))]
+    #[deprecated(note = "use `chunk_table().chunk_reservation`")]
     #[doc(hidden)]
     #[must_use]
     pub fn chunk_reservation(&self, first: ChunkId) -> Option<ChunkReservation> {
         self.chunk_table().chunk_reservation(first)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().is_reserved`"))]
+    #[deprecated(note = "use `chunk_table().is_reserved`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_reserved(&self, chunk: ChunkId) -> bool {
         self.chunk_table().is_reserved(chunk)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().has_issued`"))]
+    #[deprecated(note = "use `chunk_table().has_issued`")]
     #[doc(hidden)]
     #[must_use]
     pub fn has_issued(&self, chunk: ChunkId) -> bool {
         self.chunk_table().has_issued(chunk)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().copy_length`"))]
+    #[deprecated(note = "use `chunk_table().copy_length`")]
     #[doc(hidden)]
     #[must_use]
     pub fn copy_length(&self, row: &ChunkRow) -> u64 {
         self.chunk_table().copy_length(row)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().next_to_index`"))]
+    #[deprecated(note = "use `chunk_table().next_to_index`")]
     #[doc(hidden)]
     #[must_use]
     pub fn next_to_index(&self) -> Option<ChunkId> {
         self.chunk_table().next_to_index()
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().is_indexed`"))]
+    #[deprecated(note = "use `chunk_table().is_indexed`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_indexed(&self) -> bool {
         self.chunk_table().is_indexed()
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `chunk_table().replicas_on`"))]
+    #[deprecated(note = "use `chunk_table().replicas_on`")]
     #[doc(hidden)]
     #[must_use]
     pub fn replicas_on(
@@ -133,7 +133,7 @@ impl MetaState {
         self.chunk_table().replicas_on(server, after, limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().export`"))]
+    #[deprecated(note = "use `cuts().export`")]
     #[doc(hidden)]
     pub fn export(
         &self,
@@ -144,91 +144,91 @@ impl MetaState {
         self.cuts().export(subscriber, cursor, budget)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().content_tag`"))]
+    #[deprecated(note = "use `cuts().content_tag`")]
     #[doc(hidden)]
     #[must_use]
     pub fn content_tag(&self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
         self.cuts().content_tag(chunk, row)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().cut_blockers`"))]
+    #[deprecated(note = "use `cuts().cut_blockers`")]
     #[doc(hidden)]
     #[must_use]
     pub fn cut_blockers(&self, limit: usize) -> Vec<CutBlocker> {
         self.cuts().cut_blockers(limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().pinned_extent`"))]
+    #[deprecated(note = "use `cuts().pinned_extent`")]
     #[doc(hidden)]
     #[must_use]
     pub fn pinned_extent(&self, snapshot: SnapshotId, at: ExtentId) -> Option<PinnedExtent> {
         self.cuts().pinned_extent(snapshot, at)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().extent_to_clone`"))]
+    #[deprecated(note = "use `cuts().extent_to_clone`")]
     #[doc(hidden)]
     #[must_use]
     pub fn extent_to_clone(&self, at: ExtentId) -> Option<PinnedExtent> {
         self.cuts().extent_to_clone(at)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().snapshots_pinning`"))]
+    #[deprecated(note = "use `cuts().snapshots_pinning`")]
     #[doc(hidden)]
     #[must_use]
     pub fn snapshots_pinning(&self, at: ExtentId) -> Vec<SnapshotId> {
         self.cuts().snapshots_pinning(at)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().is_layout_pinned`"))]
+    #[deprecated(note = "use `cuts().is_layout_pinned`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_layout_pinned(&self, row: &ChunkRow) -> bool {
         self.cuts().is_layout_pinned(row)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().pending_clone`"))]
+    #[deprecated(note = "use `cuts().pending_clone`")]
     #[doc(hidden)]
     #[must_use]
     pub fn pending_clone(&self, at: ExtentId) -> Option<PendingClone> {
         self.cuts().pending_clone(at)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().pending_clones`"))]
+    #[deprecated(note = "use `cuts().pending_clones`")]
     #[doc(hidden)]
     #[must_use]
     pub fn pending_clones(&self, limit: usize) -> Vec<(ExtentId, PendingClone)> {
         self.cuts().pending_clones(limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().preserved_bytes`"))]
+    #[deprecated(note = "use `cuts().preserved_bytes`")]
     #[doc(hidden)]
     #[must_use]
     pub fn preserved_bytes(&self, snapshot: SnapshotId) -> u64 {
         self.cuts().preserved_bytes(snapshot)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().has_pins_to_sweep`"))]
+    #[deprecated(note = "use `cuts().has_pins_to_sweep`")]
     #[doc(hidden)]
     #[must_use]
     pub fn has_pins_to_sweep(&self) -> bool {
         self.cuts().has_pins_to_sweep()
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().snapshots`"))]
+    #[deprecated(note = "use `cuts().snapshots`")]
     #[doc(hidden)]
     #[must_use]
     pub fn snapshots(&self) -> &Snapshots {
         self.cuts().snapshots()
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().has_changes_since`"))]
+    #[deprecated(note = "use `cuts().has_changes_since`")]
     #[doc(hidden)]
     #[must_use]
     pub fn has_changes_since(&self, base: SnapshotId) -> bool {
         self.cuts().has_changes_since(base)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().objects_changed_since`"))]
+    #[deprecated(note = "use `cuts().objects_changed_since`")]
     #[doc(hidden)]
     #[must_use]
     pub fn objects_changed_since(
@@ -240,28 +240,28 @@ impl MetaState {
         self.cuts().objects_changed_since(since, from, limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().is_created_since`"))]
+    #[deprecated(note = "use `cuts().is_created_since`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_created_since(&self, since: SnapshotId, inode: InodeId) -> bool {
         self.cuts().is_created_since(since, inode)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().leases_blocking_cut`"))]
+    #[deprecated(note = "use `cuts().leases_blocking_cut`")]
     #[doc(hidden)]
     #[must_use]
     pub fn leases_blocking_cut(&self, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
         self.cuts().leases_blocking_cut(limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().snapshots_shipping`"))]
+    #[deprecated(note = "use `cuts().snapshots_shipping`")]
     #[doc(hidden)]
     #[must_use]
     pub fn snapshots_shipping(&self, inode: InodeId) -> Vec<SnapshotId> {
         self.cuts().snapshots_shipping(inode)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `cuts().extent_as_of`"))]
+    #[deprecated(note = "use `cuts().extent_as_of`")]
     #[doc(hidden)]
     #[must_use]
     pub fn extent_as_of(
@@ -273,181 +273,181 @@ impl MetaState {
         self.cuts().extent_as_of(snapshot, inode, index)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().classes`"))]
+    #[deprecated(note = "use `goals().classes`")]
     #[doc(hidden)]
     #[must_use]
     pub fn classes(&self) -> Vec<(ClassId, StorageClass)> {
         self.goals().classes()
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().class`"))]
+    #[deprecated(note = "use `goals().class`")]
     #[doc(hidden)]
     #[must_use]
     pub fn class(&self, id: ClassId) -> Option<StorageClass> {
         self.goals().class(id)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().class_named`"))]
+    #[deprecated(note = "use `goals().class_named`")]
     #[doc(hidden)]
     #[must_use]
     pub fn class_named(&self, name: &ClassName) -> Option<(ClassId, StorageClass)> {
         self.goals().class_named(name)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().objects_of`"))]
+    #[deprecated(note = "use `goals().objects_of`")]
     #[doc(hidden)]
     #[must_use]
     pub fn objects_of(&self, class: ClassId) -> Option<u64> {
         self.goals().objects_of(class)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().class_objects`"))]
+    #[deprecated(note = "use `goals().class_objects`")]
     #[doc(hidden)]
     #[must_use]
     pub fn class_objects(&self) -> Vec<(ClassId, u64)> {
         self.goals().class_objects()
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().class_of`"))]
+    #[deprecated(note = "use `goals().class_of`")]
     #[doc(hidden)]
     pub fn class_of(&self, inode: InodeId) -> Result<ClassId, FsError> {
         self.goals().class_of(inode)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().class_for`"))]
+    #[deprecated(note = "use `goals().class_for`")]
     #[doc(hidden)]
     #[must_use]
     pub fn class_for(&self, inode: InodeId) -> Option<StorageClass> {
         self.goals().class_for(inode)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().class_or_default`"))]
+    #[deprecated(note = "use `goals().class_or_default`")]
     #[doc(hidden)]
     #[must_use]
     pub fn class_or_default(&self, class: ClassId) -> Option<StorageClass> {
         self.goals().class_or_default(class)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().at_home`"))]
+    #[deprecated(note = "use `goals().at_home`")]
     #[doc(hidden)]
     #[must_use]
     pub fn at_home(&self, class: StorageClass) -> StorageClass {
         self.goals().at_home(class)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().class_in_use`"))]
+    #[deprecated(note = "use `goals().class_in_use`")]
     #[doc(hidden)]
     #[must_use]
     pub fn class_in_use(&self, inode: InodeId, now: TimeNs) -> Option<(StorageClass, ClassState)> {
         self.goals().class_in_use(inode, now)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().goal_for`"))]
+    #[deprecated(note = "use `goals().goal_for`")]
     #[doc(hidden)]
     #[must_use]
     pub fn goal_for(&self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
         self.goals().goal_for(row, now)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().across_regions`"))]
+    #[deprecated(note = "use `goals().across_regions`")]
     #[doc(hidden)]
     #[must_use]
     pub fn across_regions(&self, goal: Goal) -> Goal {
         self.goals().across_regions(goal)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `goals().is_idle`"))]
+    #[deprecated(note = "use `goals().is_idle`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_idle(&self, inode: InodeId, now: TimeNs) -> bool {
         self.goals().is_idle(inode, now)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().source`"))]
+    #[deprecated(note = "use `imports().source`")]
     #[doc(hidden)]
     #[must_use]
     pub fn source(&self, source: CellId) -> Option<Source> {
         self.imports().source(source)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().sources`"))]
+    #[deprecated(note = "use `imports().sources`")]
     #[doc(hidden)]
     #[must_use]
     pub fn sources(&self) -> Vec<(CellId, Source)> {
         self.imports().sources()
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().wanted_extents`"))]
+    #[deprecated(note = "use `imports().wanted_extents`")]
     #[doc(hidden)]
     #[must_use]
     pub fn wanted_extents(&self, source: CellId, after: Option<Position>, limit: usize) -> Vec<WantedExtent> {
         self.imports().wanted_extents(source, after, limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().merge_touches`"))]
+    #[deprecated(note = "use `imports().merge_touches`")]
     #[doc(hidden)]
     #[must_use]
     pub fn merge_touches(&self, source: CellId) -> Vec<InodeId> {
         self.imports().merge_touches(source)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().materialize_touches`"))]
+    #[deprecated(note = "use `imports().materialize_touches`")]
     #[doc(hidden)]
     #[must_use]
     pub fn materialize_touches(&self, paths: &[PathKey]) -> Vec<InodeId> {
         self.imports().materialize_touches(paths)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().acknowledged`"))]
+    #[deprecated(note = "use `imports().acknowledged`")]
     #[doc(hidden)]
     #[must_use]
     pub fn acknowledged(&self, source: CellId) -> Option<VersionVector> {
         self.imports().acknowledged(source)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().is_expected_by_round`"))]
+    #[deprecated(note = "use `imports().is_expected_by_round`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_expected_by_round(&self, inode: InodeId) -> bool {
         self.imports().is_expected_by_round(inode)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().is_local_only`"))]
+    #[deprecated(note = "use `imports().is_local_only`")]
     #[doc(hidden)]
     #[must_use]
     pub fn is_local_only(&self, directory: InodeId) -> bool {
         self.imports().is_local_only(directory)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().staged_for`"))]
+    #[deprecated(note = "use `imports().staged_for`")]
     #[doc(hidden)]
     #[must_use]
     pub fn staged_for(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
         self.imports().staged_for(source, wanted)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().staged_chunks`"))]
+    #[deprecated(note = "use `imports().staged_chunks`")]
     #[doc(hidden)]
     #[must_use]
     pub fn staged_chunks(&self, from: Option<&StagedChunk>, limit: usize) -> Vec<StagedChunk> {
         self.imports().staged_chunks(from, limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `imports().chunks_with`"))]
+    #[deprecated(note = "use `imports().chunks_with`")]
     #[doc(hidden)]
     #[must_use]
     pub fn chunks_with(&self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
         self.imports().chunks_with(wanted)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `shared_chunks().holders_of`"))]
+    #[deprecated(note = "use `shared_chunks().holders_of`")]
     #[doc(hidden)]
     #[must_use]
     pub fn holders_of(&self, chunk: ChunkId, cursor: &[u8], limit: usize) -> (Vec<InodeId>, Vec<u8>) {
         self.shared_chunks().holders_of(chunk, cursor, limit)
     }
 
-    #[cfg_attr(any(), deprecated(note = "use `shared_chunks().dependent_versions`"))]
+    #[deprecated(note = "use `shared_chunks().dependent_versions`")]
     #[doc(hidden)]
     #[must_use]
     pub fn dependent_versions(&self, file: InodeId) -> Vec<InodeId> {

@@ -319,7 +319,7 @@ impl Master {
         Some(
             states
                 .iter()
-                .filter(|it| it.home_region().is_empty())
+                .filter(|it| it.cells().home_region().is_empty())
                 .map(|it| it.membership().voters())
                 .collect(),
         )

@@ -144,7 +144,7 @@ fn leader_transfer_and_a_certificate_seen_by_a_follower_are_recorded() {
         Some(Arc::new(Certified { authority, expires_ns: i64::MAX, ..Default::default() }));
     wan.cores[2].admitted(framed(9), &from);
     wan.pass(3 * SECOND);
-    assert!(wan.cores.iter().all(|core| core.state().node_certificates().len() == 1));
+    assert!(wan.cores.iter().all(|core| core.state().access().node_certificates().len() == 1));
 }
 
 #[test]

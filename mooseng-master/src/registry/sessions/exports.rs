@@ -39,7 +39,10 @@ impl Unreported {
     /// Whether one of the sessions may have this deleted file open.
     pub(crate) fn may_hold(&self, state: &MetaState, inode: InodeId) -> bool {
         self.is_unconfined
-            || self.oldest.iter().any(|(export, session)| state.is_kept_for(inode, *export, *session))
+            || self
+                .oldest
+                .iter()
+                .any(|(export, session)| state.session_table().is_kept_for(inode, *export, *session))
     }
 }
 

@@ -32,11 +32,11 @@ impl Sessions {
         if self.sessions.values().all(|session| session.lapse.is_none()) {
             return Vec::new();
         }
-        let mut orphans = BTreeSet::from_iter(state.orphans(ORPHANS_MAX));
+        let mut orphans = BTreeSet::from_iter(state.namespace().orphans(ORPHANS_MAX));
         let displaced: Vec<_> = orphans
             .iter()
             .copied()
-            .filter(|orphan| state.is_shared() && state.is_displaced(*orphan))
+            .filter(|orphan| state.is_shared() && state.path_table().is_displaced(*orphan))
             .collect();
         let mut take = |open: &mut dyn Iterator<Item = InodeId>| -> Vec<InodeId> {
             if orphans.is_empty() { Vec::new() } else { open.filter(|inode| orphans.remove(inode)).collect() }
@@ -45,10 +45,11 @@ impl Sessions {
             take(&mut active.files.inodes());
         }
         let mut inherited = self.inherited.iter().copied().chain(displaced);
-        let held = state.sessions().into_iter().filter_map(|row| {
+        let held = state.session_table().sessions().into_iter().filter_map(|row| {
             let session = self.sessions.get(&row.session).filter(|session| session.lapse.is_some())?;
             let files = if session.listed { take(&mut session.files.inodes()) } else { take(&mut inherited) };
-            let sizes = files.iter().filter_map(|inode| Some(state.attributes(*inode).ok()?.size));
+            let sizes =
+                files.iter().filter_map(|inode| Some(state.namespace().attributes(*inode).ok()?.size));
             Some(HeldSpace {
                 session: row.session,
                 client: display_name(&row.name).into(),

@@ -176,7 +176,7 @@ fn resolve<'a>(
         }
         text = format!("{text}/{}", shown(name.as_bytes()));
         path.push((at, name.clone()));
-        at = match state.attributes_at(at, name) {
+        at = match state.namespace().attributes_at(at, name) {
             Ok(attr) if attr.kind == FileKind::Directory => attr.inode,
             Ok(_) => return rejected(format!("{text} is not a directory")),
             Err(FsError::NotFound) if path.len() == names.len() => return Ok(Found::Free(path)),
@@ -187,7 +187,7 @@ fn resolve<'a>(
     }
     match state.cell_map().junction_at(at) {
         Some(junction) => Ok(Found::Junction(junction)),
-        None if state.attributes(at)?.size > 0 => rejected(format!(
+        None if state.namespace().attributes(at)?.size > 0 => rejected(format!(
             "{text} is not empty: create the cell at a new directory, and then copy the files into it"
         )),
         None => Ok(Found::Free(path)),

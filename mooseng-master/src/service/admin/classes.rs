@@ -63,7 +63,8 @@ fn list(
     request: &pb::ListClassesRequest,
 ) -> Result<Action, CallError> {
     let state = groups.root().state();
-    let classes = if request.name.is_empty() { state.classes() } else { vec![find(state, &request.name)?] };
+    let classes =
+        if request.name.is_empty() { state.goals().classes() } else { vec![find(state, &request.name)?] };
     let status = |(id, class): &(ClassId, StorageClass)| {
         let mut status = status(cluster, state, now, Some(*id), class);
         // The last reports suffice for display.
@@ -93,7 +94,7 @@ fn put(
     }
     must_survive_regions(state, &class)?;
     let changed = if request.change.is_empty() { None } else { Some(find(state, &request.change)?.0) };
-    if let Some((id, _)) = state.class_named(&class.name)
+    if let Some((id, _)) = state.goals().class_named(&class.name)
         && changed != Some(id)
     {
         return rejected(format!(
@@ -133,7 +134,7 @@ fn import(
     let mut classes: Vec<StorageClass> = Vec::new();
     for class in &request.classes {
         let class = StorageClass::try_from(class)?;
-        let known = state.class_named(&class.name);
+        let known = state.goals().class_named(&class.name);
         if known.is_none() && classes.iter().any(|other| is_spelt_like(&other.name, class.name.as_str())) {
             return rejected(format!("class {} is defined twice", class.name));
         }
@@ -157,10 +158,10 @@ fn must_differ_beyond_case(
     changed: Option<ClassId>,
     class: &StorageClass,
 ) -> Result<(), CallError> {
-    if state.class_named(&class.name).is_some() {
+    if state.goals().class_named(&class.name).is_some() {
         return Ok(());
     }
-    let mut others = state.classes().into_iter().filter(|(id, _)| Some(*id) != changed);
+    let mut others = state.goals().classes().into_iter().filter(|(id, _)| Some(*id) != changed);
     match others.find(|(_, other)| is_spelt_like(&other.name, class.name.as_str())) {
         Some((_, other)) => {
             let message = format!(
@@ -202,7 +203,7 @@ pub(crate) fn put_reply(
     now: Duration,
     id: ClassId,
 ) -> Result<pb::PutClassReply, CallError> {
-    let class = group.state().class(id).ok_or(mooseng_types::FsError::NotFound)?;
+    let class = group.state().goals().class(id).ok_or(mooseng_types::FsError::NotFound)?;
     Ok(pb::PutClassReply { class: Some(status(cluster, group.state(), now, Some(id), &class)) })
 }
 
@@ -220,7 +221,7 @@ fn remove(
             .map(|others| others.saturating_add(own))
             .map_err(|unknown| unknown.error(&format!("whether class {} is in use", class.name)))
     };
-    match group.state().objects_of(id).map(in_cells).transpose()? {
+    match group.state().goals().objects_of(id).map(in_cells).transpose()? {
         None => rejected(format!("class {} stays: it is the default class", class.name)),
         Some(objects) if objects > 0 => rejected(format!(
             "{objects} objects have class {}: give them another with `mooseng file class --set CLASS -r DIR` first, and remove the snapshots that have them",
@@ -238,9 +239,11 @@ fn set(group: &Group, request: pb::SetClassRequest) -> Result<Action, CallError>
     let (id, class) = match find(state, &request.name) {
         Ok(found) => found,
         Err(unknown) => {
-            let class =
-                derived::define(&request.name, |base| Some(state.class_named(base)?.1)).ok_or(unknown)?;
-            let Some(base) = state.class_named(&class.name) else { return derive(group, class, &request) };
+            let class = derived::define(&request.name, |base| Some(state.goals().class_named(base)?.1))
+                .ok_or(unknown)?;
+            let Some(base) = state.goals().class_named(&class.name) else {
+                return derive(group, class, &request);
+            };
             base
         }
     };
@@ -253,7 +256,8 @@ fn set(group: &Group, request: pb::SetClassRequest) -> Result<Action, CallError>
         return rejected(format!("{other} is in {}: select that cell with --cell", other.cell()));
     }
     if request.dry_run {
-        let differs = |inode: &&InodeId| group.state().class_of(**inode).is_ok_and(|class| class != id);
+        let differs =
+            |inode: &&InodeId| group.state().goals().class_of(**inode).is_ok_and(|class| class != id);
         let changed = inodes.iter().filter(differs).count();
         return respond(&pb::SetClassReply { changed: u32::try_from(changed).unwrap_or(u32::MAX) });
     }
@@ -271,7 +275,7 @@ fn derive(group: &Group, class: StorageClass, request: &pb::SetClassRequest) -> 
             group.cell()
         ));
     }
-    if state.classes().len() >= derived::CLASSES_MAX {
+    if state.goals().classes().len() >= derived::CLASSES_MAX {
         return rejected(format!(
             "there are too many classes to add {name}: remove unused ones with `mooseng class remove CLASS`"
         ));
@@ -293,7 +297,7 @@ fn explain(
 ) -> Result<Action, CallError> {
     at_most(request.inodes.len(), SET_CLASS_MAX, "inodes")?;
     let name = |inode: InodeId| {
-        let class = state.class_of(inode).ok().and_then(|_| state.class_for(inode));
+        let class = state.goals().class_of(inode).ok().and_then(|_| state.goals().class_for(inode));
         match class {
             Some(class) => class.name.to_string(),
             None => String::new(),
@@ -303,8 +307,8 @@ fn explain(
     let mut reply =
         pb::ExplainClassReply { objects: request.inodes.iter().map(object).collect(), ..Default::default() };
     let first = request.inodes.first().map(|raw| InodeId::from_raw(*raw));
-    let first = first.filter(|inode| state.class_of(*inode).is_ok());
-    if let Some((inode, class)) = first.and_then(|inode| Some((inode, state.class_for(inode)?))) {
+    let first = first.filter(|inode| state.goals().class_of(*inode).is_ok());
+    if let Some((inode, class)) = first.and_then(|inode| Some((inode, state.goals().class_for(inode)?))) {
         let choice = place(cluster, state, now, inode, None, &[]);
         reply.goal = class.goal(ClassState::Create).to_string();
         reply.strictness = class.strictness(ClassState::Create).to_string();
@@ -368,7 +372,7 @@ fn status(
     pb::ClassStatus {
         id: id.map_or(0, |id| id.raw().into()),
         class: Some(class.into()),
-        objects: id.and_then(|id| state.objects_of(id)),
+        objects: id.and_then(|id| state.goals().objects_of(id)),
         fits: fits.collect(),
     }
 }
@@ -378,9 +382,10 @@ fn count(number: usize) -> u32 {
 }
 
 fn find(state: &MetaState, name: &str) -> Result<(ClassId, StorageClass), CallError> {
-    let found = ClassName::parse(name).ok().and_then(|name| state.class_named(&name));
+    let found = ClassName::parse(name).ok().and_then(|name| state.goals().class_named(&name));
     found.ok_or_else(|| {
-        let names: Vec<String> = state.classes().iter().map(|(_, class)| class.name.to_string()).collect();
+        let names: Vec<String> =
+            state.goals().classes().iter().map(|(_, class)| class.name.to_string()).collect();
         let hint = match names.iter().find(|other| other.eq_ignore_ascii_case(name)) {
             Some(other) => format!("it is written {other}"),
             None => format!("there are {}", names.join(", ")),

@@ -33,7 +33,7 @@ fn member_state(group: &Group, now: Duration) -> Result<&MetaState, CallError> {
             "this member is still receiving its first round: choose another with --region".into(),
         );
     }
-    if state.is_moving_paths() {
+    if state.path_table().is_moving_paths() {
         return rejected(
             "this member is recording a large rename: retry shortly, or choose another with --region".into(),
         );
@@ -51,14 +51,14 @@ pub(crate) fn list(
 
 fn page(state: &MetaState, request: &pb::ListConflictsRequest) -> Result<pb::ListConflictsReply, BadMessage> {
     let mut reply = pb::ListConflictsReply::default();
-    let named = state.key_at(&request.path);
+    let named = state.path_table().key_at(&request.path);
     if request.exact {
-        reply.conflicts.extend(named.and_then(|key| state.conflict(&key)).map(to_wire));
+        reply.conflicts.extend(named.and_then(|key| state.path_table().conflict(&key)).map(to_wire));
         return Ok(reply);
     }
     let after = (!request.after.is_empty())
         .then(|| parse_cursor(&request.after).ok_or(BadMessage { field: "after" }));
-    let keys = state.conflict_paths(after.transpose()?.as_ref(), PAGE_MAX);
+    let keys = state.path_table().conflict_paths(after.transpose()?.as_ref(), PAGE_MAX);
     let above = request.path.strip_suffix(b"/").unwrap_or(&request.path);
     let mut bytes = 0;
     for (count, key) in (1..).zip(&keys) {
@@ -66,7 +66,7 @@ fn page(state: &MetaState, request: &pb::ListConflictsRequest) -> Result<pb::Lis
             named.as_ref() == Some(key)
                 || found.path.strip_prefix(above).is_some_and(|rest| rest.starts_with(b"/"))
         };
-        if let Some(conflict) = state.conflict(key).filter(is_wanted).map(to_wire) {
+        if let Some(conflict) = state.path_table().conflict(key).filter(is_wanted).map(to_wire) {
             bytes += conflict.encoded_len();
             reply.conflicts.push(conflict);
         }
@@ -109,7 +109,7 @@ pub(crate) fn resolve(
     let state = member_state(group, now)?;
     let checked = resolution(state, request).ok_or(FsError::Stale);
     let resolution = checked
-        .and_then(|resolution| state.check_resolution(&resolution).map(|()| resolution))
+        .and_then(|resolution| state.path_table().check_resolution(&resolution).map(|()| resolution))
         .map_err(explained)?;
     if request.dry_run {
         return respond(&pb::ResolveConflictReply {});
@@ -120,8 +120,8 @@ pub(crate) fn resolve(
 
 /// Returns `None` if a version no longer exists.
 fn resolution(state: &MetaState, request: &pb::ResolveConflictRequest) -> Option<Resolution> {
-    let key = state.key_at(&request.path)?;
-    let conflict = state.conflict(&key)?;
+    let key = state.path_table().key_at(&request.path)?;
+    let conflict = state.path_table().conflict(&key)?;
     let find = |id: &pb::VersionId| {
         conflict
             .versions

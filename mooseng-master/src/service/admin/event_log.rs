@@ -26,14 +26,15 @@ pub(crate) fn list(
     let state = group.state();
     require_version(state, FormatVersion::OPERATIONS, "events")?;
     let limit = if request.limit == 0 { LIST_MAX } else { request.limit.min(LIST_MAX) };
-    let last = state.last_event();
+    let last = state.event_log().last_event();
     let event = |EventRow { number, time, event: Event { kind, subject, message, actor } }| {
         pb::ClusterEvent { number, time_ns: time.raw(), kind, subject, message, actor }
     };
-    let rows = state.events(request.after.unwrap_or(last.saturating_sub(limit.into())), limit as usize);
+    let rows =
+        state.event_log().events(request.after.unwrap_or(last.saturating_sub(limit.into())), limit as usize);
     respond(&pb::ListEventsReply {
         events: rows.into_iter().map(event).collect(),
-        first: state.first_event(),
+        first: state.event_log().first_event(),
         last,
     })
 }

@@ -31,7 +31,8 @@ pub(in crate::service) fn begin(
     let session = SessionId::from_raw(request.session);
     let group = groups.of_session(session)?;
     group.must_serve_reads(now)?;
-    let Some(row) = group.state().sessions().into_iter().find(|row| row.session == session) else {
+    let Some(row) = group.state().session_table().sessions().into_iter().find(|row| row.session == session)
+    else {
         return rejected(format!("there is no session {}: see mooseng session list", request.session));
     };
     let cell = cells.state(group.cell());

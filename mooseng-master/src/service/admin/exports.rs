@@ -31,8 +31,8 @@ pub(crate) fn dispatch(
     root.must_serve_reads(now.mono)?;
     match kind {
         pb::ListExportsRequest::KIND => respond(&pb::ListExportsReply {
-            exports: root.state().exports().map(|export| (&**export).into()).collect(),
-            client_key_revoked: root.state().security().revoked_keys.contains(&SharedKey::Client),
+            exports: root.state().access().exports().map(|export| (&**export).into()).collect(),
+            client_key_revoked: root.state().access().security().revoked_keys.contains(&SharedKey::Client),
         }),
         pb::PutExportRequest::KIND => put(leases, root, now, &decode(body)?),
         pb::RemoveExportRequest::KIND => remove(root.state(), &decode(body)?),
@@ -43,7 +43,7 @@ pub(crate) fn dispatch(
 /// Returns the caller's export.
 pub(crate) fn get(state: &MetaState, from: &Principal) -> Result<Action, CallError> {
     let Some(id) = from.export() else { return respond(&pb::GetExportReply { export: None }) };
-    match state.export_by_id(ExportId::from_raw(id)) {
+    match state.access().export_by_id(ExportId::from_raw(id)) {
         Some(export) => respond(&pb::GetExportReply { export: Some((&**export).into()) }),
         // This master lags. After a removal the policy closes the connection instead.
         None => Err(CallError::Unavailable { message: format!("this master does not know export {id}") }),
@@ -89,7 +89,8 @@ pub(super) fn walk_from(
             return Ok((at, false));
         }
         access.entries(at);
-        let attr = state.attributes_at(at, &FileName::parse(name).map_err(|_| FsError::Invalid)?)?;
+        let attr =
+            state.namespace().attributes_at(at, &FileName::parse(name).map_err(|_| FsError::Invalid)?)?;
         if attr.kind != FileKind::Directory {
             return Err(FsError::NotDirectory);
         }
@@ -111,7 +112,7 @@ fn put(
     export.networks.sort();
     export.networks.dedup();
     if export.id == ExportId::NEW {
-        if state.security().mode == TlsMode::Off {
+        if state.access().security().mode == TlsMode::Off {
             return rejected("exports need TLS, which is off: run `mooseng tls set optional`".into());
         }
         let mut access = Access::new(leases, state, None, now);
@@ -126,8 +127,8 @@ fn put(
         };
         export.cell = export.root.cell();
     }
-    let planned = state.plan_export(&export).map_err(|error| not_applied(error, &export.name))?;
-    if request.dry_run || state.export_by_id(planned.id).is_some_and(|old| **old == planned) {
+    let planned = state.access().plan_export(&export).map_err(|error| not_applied(error, &export.name))?;
+    if request.dry_run || state.access().export_by_id(planned.id).is_some_and(|old| **old == planned) {
         return respond(&pb::Export::from(&planned));
     }
     let context = Context::Export((&planned).into());
@@ -158,8 +159,10 @@ fn root_in_junction(
 
 fn remove(state: &MetaState, request: &pb::RemoveExportRequest) -> Result<Action, CallError> {
     Export::check_name(&request.name).or_else(|error| rejected(error.to_string()))?;
-    let export =
-        state.export_by_name(&request.name).ok_or_else(|| not_applied(FsError::NotFound, &request.name))?;
+    let export = state
+        .access()
+        .export_by_name(&request.name)
+        .ok_or_else(|| not_applied(FsError::NotFound, &request.name))?;
     let reply = pb::Export::from(&**export);
     if request.dry_run {
         respond(&reply)
@@ -174,7 +177,7 @@ pub(in crate::service) fn propose(command: ExportCommand, context: Context) -> A
 
 /// Returns the reply to an applied change. Another creation may have taken the planned id.
 pub(crate) fn changed(state: &MetaState, planned: pb::Export) -> Vec<u8> {
-    state.export_by_name(&planned.name).map_or(planned, |export| (&**export).into()).encode_to_vec()
+    state.access().export_by_name(&planned.name).map_or(planned, |export| (&**export).into()).encode_to_vec()
 }
 
 /// Explains why the state refuses a change of an export.
@@ -202,7 +205,7 @@ pub(crate) fn describe(state: &MetaState, command: &ExportCommand) -> Option<(St
         }
         // `rate_limits::describe` describes it.
         ExportCommand::SetRateLimit(_) => return None,
-        ExportCommand::Remove(id) => (&state.export_by_id(*id)?.name, "removed".to_owned()),
+        ExportCommand::Remove(id) => (&state.access().export_by_id(*id)?.name, "removed".to_owned()),
         ExportCommand::Put(export) => {
             let done = if export.id == ExportId::NEW { "created" } else { "changed" };
             let access = if export.read_only { "read-only" } else { "writable" };

@@ -33,15 +33,19 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     let provisional = all_up && view.cluster.registry.iter().any(|(_, server)| !server.reported);
     let mut reply = schema::ChunkHealthReply { provisional, quotas, overdue_snapshots, ..Default::default() };
     let cell = led(view, group, now)?;
-    reply.lost_and_found = group.state().lost_and_found_entries();
+    reply.lost_and_found = group.state().namespace().lost_and_found_entries();
     let losses =
         |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
-    reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|losses| losses.count > 0));
+    reply.losses.extend(
+        group.state().session_table().sessions().into_iter().map(losses).filter(|losses| losses.count > 0),
+    );
     let machine = |row: SessionRow| {
         let Machine { clock_skew_s, hazards } = cell.sessions.faulty_machine(row.session)?.clone();
         Some(schema::ClientMachine { client: display_name(&row.name).into(), clock_skew_s, hazards })
     };
-    reply.machines.extend(group.state().sessions().into_iter().filter_map(machine).take(MACHINES_MAX));
+    reply
+        .machines
+        .extend(group.state().session_table().sessions().into_iter().filter_map(machine).take(MACHINES_MAX));
     reply.held.extend(cell.sessions.held_space(group.state()).into_iter().map(|held| pb::HeldSpace {
         session: held.session.raw(),
         client: held.client,
@@ -57,7 +61,8 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     reply.repair_left_s = ledger.forecast.time_left().map(|left| left.as_secs());
     reply.complete = ledger.is_complete();
     reply.is_counted = ledger.is_counted();
-    reply.omitted_files = group.state().sources().iter().map(|(_, source)| source.omitted.total()).sum();
+    reply.omitted_files =
+        group.state().imports().sources().iter().map(|(_, source)| source.omitted.total()).sum();
     reply.provisional |= all_up && (ledger.sweeps.follows_a_server() || ledger.availabilities.away() > 0);
     // A server that is down must not make the copies of others look lost while they connect, report or are counted.
     let is_returning = |(id, server): (ServerId, &KnownServer)| {
@@ -139,8 +144,9 @@ pub(crate) fn list_chunks(
     } else if request.inode != 0 && inode.cell() != group.cell() {
         return elsewhere(inode.cell());
     } else if request.inode != 0 {
-        indexes = state.indexed_chunks_of((inode, ChunkIndex::from_raw(request.from_index)), limit);
-        state.chunks_of(inode, ChunkIndex::from_raw(request.from_index), limit)?
+        indexes =
+            state.shared_chunks().indexed_chunks_of((inode, ChunkIndex::from_raw(request.from_index)), limit);
+        state.chunk_table().chunks_of(inode, ChunkIndex::from_raw(request.from_index), limit)?
     } else {
         cell.ledger.by_condition(condition, Some(after)).take(limit).collect()
     };
@@ -151,7 +157,7 @@ pub(crate) fn list_chunks(
         if let Some(row) = state.chunk(chunk).filter(ChunkRow::is_shared) {
             let at = match indexes.get(position) {
                 Some((index, _)) => (inode, *index),
-                None => state.shown_position(chunk, &row),
+                None => state.shared_chunks().shown_position(chunk, &row),
             };
             status.inode = at.0.raw();
             status.index = at.1.raw();

@@ -27,7 +27,7 @@ const GRACE_S: u32 = 7 * 24 * 60 * 60;
 
 /// Whether a path from the cell's root leads to this directory.
 pub(super) fn is_at(state: &MetaState, directory: InodeId, path: &[u8]) -> bool {
-    let step = |at, name| Some(state.attributes_at(at, &FileName::parse(name).ok()?).ok()?.inode);
+    let step = |at, name| Some(state.namespace().attributes_at(at, &FileName::parse(name).ok()?).ok()?.inode);
     path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).try_fold(state.cell().root(), step)
         == Some(directory)
 }
@@ -56,9 +56,11 @@ pub(crate) fn directory_at(
 
 /// Returns `None` if the account has no quota, or is a deleted directory.
 fn status(state: &MetaState, account: Account, now: TimeNs) -> Option<pb::QuotaStatus> {
-    let status = state.quota(account, now)?;
+    let status = state.accounts().quota(account, now)?;
     let has_moved = match account {
-        Account::Directory(directory) if state.attributes(directory).ok()?.nlink == 0 => return None,
+        Account::Directory(directory) if state.namespace().attributes(directory).ok()?.nlink == 0 => {
+            return None;
+        }
         Account::Directory(directory) => !is_at(state, directory, &status.quota.path),
         Account::User(_) | Account::Group(_) => false,
     };
@@ -95,7 +97,11 @@ fn reply(
     for (account, mut quota) in found {
         let open = Amount::of_bytes(unlinked::total(files.iter().filter(|file| file.account == account)));
         quota.used = Some((quota::amount(quota.used) + open).into());
-        if state.quota(account, now).is_some_and(|status| status.quota.counts == ByteCount::Allocated) {
+        if state
+            .accounts()
+            .quota(account, now)
+            .is_some_and(|status| status.quota.counts == ByteCount::Allocated)
+        {
             reply.counting_allocated.push(account.into());
         }
         reply.quotas.push(quota);
@@ -110,7 +116,7 @@ pub(crate) fn list(
     request: pb::ListQuotasRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
-    reply((group, sessions), now, group.state().quotas_after(quota::account(request.after).ok()))
+    reply((group, sessions), now, group.state().accounts().quotas_after(quota::account(request.after).ok()))
 }
 
 pub(crate) fn get(
@@ -120,17 +126,19 @@ pub(crate) fn get(
     request: pb::GetQuotasRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
-    let attr = group.state().attributes(InodeId::from_raw(request.inode))?;
+    let attr = group.state().namespace().attributes(InodeId::from_raw(request.inode))?;
     let owners: &[Account] =
         if request.owners { &[Account::User(attr.uid), Account::Group(attr.gid)] } else { &[] };
-    let accounts = group.state().quotas_around(attr.inode).into_iter().chain(owners.iter().copied());
+    let accounts =
+        group.state().accounts().quotas_around(attr.inode).into_iter().chain(owners.iter().copied());
     reply((group, sessions), now, accounts)
 }
 
 /// Returns the quotas for the health report. A mirror would repeat those of its primary.
 pub(super) fn near_limit(group: &Group, now: Now) -> Vec<pb::QuotaStatus> {
     let state = group.state();
-    let accounts = state.quotas_near_limit(if state.is_read_only() { 0 } else { REPORTED_MAX });
+    let accounts =
+        state.accounts().quotas_near_limit(if state.cells().is_read_only() { 0 } else { REPORTED_MAX });
     accounts.into_iter().filter_map(|account| status(state, account, group.steady_time(now))).collect()
 }
 
@@ -158,7 +166,7 @@ pub(crate) fn require_quotas(state: &MetaState) -> Result<(), CallError> {
                 .into(),
         );
     }
-    if state.is_read_only() {
+    if state.cells().is_read_only() {
         return rejected(format!(
             "{} is read-only: set the quota in the primary, and its mirrors inherit it",
             state.cell()
@@ -179,19 +187,19 @@ pub(crate) fn set_for(
         Account::Directory(directory) => junctions_below(state, directory),
         Account::User(_) | Account::Group(_) => Vec::new(),
     };
-    let old = state.quota(account, group.steady_time(now)).map(|status| status.quota);
+    let old = state.accounts().quota(account, group.steady_time(now)).map(|status| status.quota);
     let new = changed(old, request)?;
     let counts = new.as_ref().or(old).map(|quota| quota.counts).unwrap_or_default();
     if counts == ByteCount::Allocated {
         require_version(state, FormatVersion::INTEGRITY, "quotas on allocated bytes")?;
     }
-    if old.is_none() && new.is_some() && state.quota_count() >= QUOTAS_MAX {
+    if old.is_none() && new.is_some() && state.accounts().quota_count() >= QUOTAS_MAX {
         return rejected(format!(
             "a cell has at most {QUOTAS_MAX} quotas: remove one, or create another cell"
         ));
     }
     let reply = pb::SetQuotaReply {
-        used: Some(state.counted_by(account, counts).into()),
+        used: Some(state.accounts().counted_by(account, counts).into()),
         existed: old.is_some(),
         junctions,
     };

@@ -109,7 +109,9 @@ fn must_know_masters(group: &Group, now: Duration) -> Result<(), CallError> {
 
 /// Refuses regions across which a storage class in use could not be stored as it asks, unless that is so already.
 fn check_classes(state: &MetaState, new: &Regions) -> Result<(), CallError> {
-    for (_, class) in state.classes().iter().filter(|(id, _)| state.objects_of(*id) != Some(0)) {
+    for (_, class) in
+        state.goals().classes().iter().filter(|(id, _)| state.goals().objects_of(*id) != Some(0))
+    {
         let goals = ClassState::ALL.into_iter().filter_map(|state| class.explicit_goal(state));
         let mut possible = goals.filter(|goal| check_goal(goal, state.regions()).is_ok());
         if let Some(why) = possible.find_map(|goal| check_goal(goal, new).err()) {

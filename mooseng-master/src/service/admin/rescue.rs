@@ -48,7 +48,7 @@ pub(crate) fn accept(
     let Some(cell) = cells.led_mut(chunk.cell()) else {
         return Err(CallError::Unavailable { message: "this master has just become leader: retry".into() });
     };
-    let tail = group.state().tails().iter().find(|(_, tail)| tail.chunk == chunk);
+    let tail = group.state().session_table().tails().iter().find(|(_, tail)| tail.chunk == chunk);
     if let Some((&inode, _)) = tail.filter(|(inode, _)| cell.leases.tails.is_stalled(**inode)) {
         if !request.force || request.dry_run {
             return rejected(UNKNOWN_LENGTH.into());
@@ -65,7 +65,7 @@ pub(crate) fn accept(
         _ => return rejected(format!("no file has {chunk}")),
     };
     let mut choice = choose(&view, request.force, name);
-    if !request.force && !group.state().snapshots().subscribers.is_empty() {
+    if !request.force && !group.state().cuts().snapshots().subscribers.is_empty() {
         choice = defer_to_replicas(choice);
     }
     let (server, state) = choice.map_err(|message| CallError::Rejected { message })?;

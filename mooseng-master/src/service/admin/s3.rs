@@ -29,7 +29,7 @@ pub(crate) fn dispatch(
     let cluster_key = cluster.registry.credentials.cluster_key();
     require_version(state, FormatVersion::RESILIENCE, "S3 gateways")?;
     let Some(cluster_key) = cluster_key else { return rejected("this master has no cluster key".into()) };
-    let keys = state.s3_keys();
+    let keys = state.access().s3_keys();
     let with_secret = |key: &S3Key| pb::S3Key {
         secret: s3::secret(cluster_key, key.id, key.created.raw()),
         ..shown(state, key)
@@ -60,13 +60,16 @@ pub(crate) fn dispatch(
         }
         pb::ServeS3Request::KIND => {
             let schema::ServeS3Request { url, gateway_key } = decode(body)?;
-            if !s3::is_gateway_key(cluster_key, &gateway_key) && !state.has_open_s3_secrets() {
+            if !s3::is_gateway_key(cluster_key, &gateway_key) && !state.access().has_open_s3_secrets() {
                 return rejected(NOT_A_GATEWAY.into());
             }
             at_most(url.len(), limits::TEXT_MAX, "url")?;
             cluster.daemons.record_gateway(url, now.mono);
-            let exports =
-                state.exports().map(|export| pb::Export { path: "/".into(), ..(&**export).into() }).collect();
+            let exports = state
+                .access()
+                .exports()
+                .map(|export| pb::Export { path: "/".into(), ..(&**export).into() })
+                .collect();
             respond(&pb::S3KeysReply { keys: keys.iter().map(with_secret).collect(), exports })
         }
         _ => respond(&pb::S3KeysReply {
@@ -80,6 +83,7 @@ fn plan(state: &MetaState, now: Now, request: &pb::CreateS3KeyRequest) -> Result
     let find = || {
         Export::check_name(&request.export).or_else(|error| rejected(error.to_string()))?;
         state
+            .access()
             .export_by_name(&request.export)
             .map(|export| export.id)
             .ok_or_else(|| not_applied(FsError::NotFound, &request.export))
@@ -89,8 +93,10 @@ fn plan(state: &MetaState, now: Now, request: &pb::CreateS3KeyRequest) -> Result
 }
 
 fn shown(state: &MetaState, key: &S3Key) -> pb::S3Key {
-    let export =
-        key.export.map_or(s3::WHOLE, |id| state.export_by_id(id).map_or("", |export| &export.name)).into();
+    let export = key
+        .export
+        .map_or(s3::WHOLE, |id| state.access().export_by_id(id).map_or("", |export| &export.name))
+        .into();
     pb::S3Key {
         id: key.id,
         export,

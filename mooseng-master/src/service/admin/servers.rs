@@ -105,7 +105,7 @@ fn cells_that_need(
         all.retain(|candidate| cell.region.is_empty() || candidate.region == region);
         let others: Vec<_> = all.iter().filter(|candidate| candidate.server != server).copied().collect();
         let in_use = [ClassId::from_raw(0)].into_iter().chain(report.class_objects.keys().copied());
-        for class in in_use.filter_map(|id| state.class(id)) {
+        for class in in_use.filter_map(|id| state.goals().class(id)) {
             let goal =
                 if cell.region.is_empty() { class.keep.clone() } else { class.keep.clone().within(region) };
             let before = Fit::of(&goal, class.strictness, &all);
@@ -125,7 +125,8 @@ fn blocking_lease(cluster: &Cluster, groups: &Groups, now: Now, server: ServerId
     let mut found = Vec::new();
     let state = groups.root().state();
     // The objects of the default class are not counted.
-    let in_use = state.classes().into_iter().filter(|(id, _)| state.objects_of(*id) != Some(0));
+    let in_use =
+        state.goals().classes().into_iter().filter(|(id, _)| state.goals().objects_of(*id) != Some(0));
     for (_, class) in in_use {
         let fit = |servers| Fit::of(class.goal(ClassState::Keep), class.strictness, servers);
         if fit(&all).is_met() && !fit(&others).is_met() {
@@ -188,7 +189,7 @@ pub(crate) fn is_empty(view: Overview<'_>, groups: &Groups, server: ServerId, no
         groups.iter().filter(|group| map.cell(group.cell()).is_none() && !map.was_removed(group.cell()))
     {
         view.cells.led(group.cell())?;
-        if !group.state().replicas_on(server, None, 1)?.is_empty() {
+        if !group.state().chunk_table().replicas_on(server, None, 1)?.is_empty() {
             return Some(false);
         }
     }

@@ -31,7 +31,7 @@ pub(crate) fn list(
     let mut sessions = Vec::new();
     let cell = led(view, group, now)?;
     let delegations = cell.leases.delegations_by_session(now);
-    for row in group.state().sessions().into_iter().filter(is_wanted).take(LIST_MAX) {
+    for row in group.state().session_table().sessions().into_iter().filter(is_wanted).take(LIST_MAX) {
         let delegations = delegations.get(&row.session).copied().unwrap_or(0);
         let status = status(view.cluster, group.state(), cell, now, row, request.only != 0);
         sessions.push(schema::SessionStatus { delegations, ..status });
@@ -50,12 +50,12 @@ fn status(
     let conn = cell.sessions.conn(session);
     let sessions = &cell.sessions;
     let address = conn.and_then(|conn| cluster.versions.address(conn)).or(sessions.last_address(session));
-    let chunks = state.write_leases_of(session, LIST_MAX);
+    let chunks = state.session_table().write_leases_of(session, LIST_MAX);
     let listed = if with_inodes { LIST_MAX } else { 0 };
     let written: BTreeSet<u64> =
         chunks.iter().take(listed).filter_map(|chunk| Some(state.chunk(*chunk)?.inode.raw())).collect();
     let state = match conn {
-        _ if !state.session_is_active(session) => "lapsed",
+        _ if !state.session_table().session_is_active(session) => "lapsed",
         Some(_) => "active",
         None => "disconnected",
     };

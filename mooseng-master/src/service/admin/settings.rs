@@ -92,7 +92,7 @@ pub(crate) fn status(
     Ok(match Setting::among(BACKUP_SETTINGS, name) {
         Ok(setting) => describe(setting, state.backup_policy(), BackupPolicy::default()),
         Err(_) if is_about_s3(name) => {
-            describe(&S3_OPEN_SECRETS, state.has_open_s3_secrets(), S3_OPEN_SECRETS_DEFAULT)
+            describe(&S3_OPEN_SECRETS, state.access().has_open_s3_secrets(), S3_OPEN_SECRETS_DEFAULT)
         }
         Err(_) => describe(Setting::named(name).map_err(refused)?, state.tuning(defaults), defaults),
     })

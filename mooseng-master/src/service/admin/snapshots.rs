@@ -54,7 +54,7 @@ pub(crate) fn dispatch(
         }
         pb::HoldSnapshotRequest::KIND => hold(cell, group, now, decode(body)?),
         pb::RemoveSnapshotRequest::KIND => match decode::<pb::RemoveSnapshotRequest>(body)?.number {
-            number if state.is_snapshot_in_use(number) => {
+            number if state.trees().is_snapshot_in_use(number) => {
                 rejected("a clone or a restore is reading the snapshot: wait for it to end".into())
             }
             number => propose(state, TreeCommand::Remove(number), &pb::Empty {}),
@@ -64,20 +64,24 @@ pub(crate) fn dispatch(
         pb::ListChangesRequest::KIND => {
             let request: pb::ListChangesRequest = decode(body)?;
             at_most(request.cursor.len(), CURSOR_MAX, "cursor")?;
-            let (found, next) =
-                state.snapshot_changes(inode(request.inode), inode(request.other), &request.cursor)?;
+            let (found, next) = state.trees().snapshot_changes(
+                inode(request.inode),
+                inode(request.other),
+                &request.cursor,
+            )?;
             respond(&pb::ListChangesReply {
                 inodes: found.into_iter().map(InodeId::raw).collect(),
                 next: next.into(),
             })
         }
         _ => {
-            let attr = state.attributes(inode(decode::<pb::GetOriginalRequest>(body)?.inode))?;
-            let (mode, capabilities) = state.hidden_privileges(attr.inode).unwrap_or((attr.mode, None));
-            let inode = state.original(attr.inode).map_or(0, |(_, original)| original.raw());
+            let attr = state.namespace().attributes(inode(decode::<pb::GetOriginalRequest>(body)?.inode))?;
+            let (mode, capabilities) =
+                state.trees().hidden_privileges(attr.inode).unwrap_or((attr.mode, None));
+            let inode = state.trees().original(attr.inode).map_or(0, |(_, original)| original.raw());
             let mut reply =
                 schema::GetOriginalReply { mode: mode.into(), capabilities, inode, ..Default::default() };
-            if let Some(class) = state.class_for(attr.inode) {
+            if let Some(class) = state.goals().class_for(attr.inode) {
                 reply.class = class.name.to_string();
                 reply.keep = class.keep.to_string();
                 reply.trash_retention_s = class.trash_retention_s;
@@ -105,7 +109,7 @@ fn require_snapshots(state: &MetaState) -> Result<(), CallError> {
     if state.is_shared() {
         return rejected("a shared directory cannot have snapshots or clones: its regions have no common instant; copy the files".into());
     }
-    if state.is_read_only() {
+    if state.cells().is_read_only() {
         return rejected(format!("{} is a mirror, or is being switched: use the primary", state.cell()));
     }
     Ok(())
@@ -120,7 +124,7 @@ pub(crate) fn create(
 ) -> Result<Action, CallError> {
     let name = FileName::parse(&request.name)
         .or_else(|_| rejected("a snapshot's name has 1 to 255 bytes, no slash, and is not . or ..".into()))?;
-    if request.backups_kept > 0 && (state.is_read_only() || state.is_shared()) {
+    if request.backups_kept > 0 && (state.cells().is_read_only() || state.is_shared()) {
         // The primary's snapshot keeps the files, or the other members do.
         return respond(&pb::CreateSnapshotReply { is_taken: true, ..Default::default() });
     }
@@ -138,8 +142,9 @@ pub(crate) fn create(
 
 /// Refuses a snapshot that no mount could show.
 fn require_visible(state: &MetaState, new: &NewSnapshot) -> Result<(), CallError> {
-    let is_hidden = state.attributes_at(new.root, &FileName::parse(snapshot::DIRECTORY.as_bytes())?).is_ok();
-    if is_hidden && state.snapshot_named(new.root, &new.name).is_none() {
+    let is_hidden =
+        state.namespace().attributes_at(new.root, &FileName::parse(snapshot::DIRECTORY.as_bytes())?).is_ok();
+    if is_hidden && state.trees().snapshot_named(new.root, &new.name).is_none() {
         return rejected(
             "the directory has an entry called .snapshots, which would hide its snapshots: rename it".into(),
         );
@@ -155,7 +160,7 @@ pub(super) fn temporary(root: InodeId, token: u64) -> Result<NewSnapshot, FsErro
 
 /// Defers the news that a snapshot is taken until every client sees it.
 fn await_clients(cell: &CellState, state: &MetaState, now: Now, new: &NewSnapshot) -> Option<Action> {
-    let (number, _) = state.snapshot_named(new.root, &new.name)?;
+    let (number, _) = state.trees().snapshot_named(new.root, &new.name)?;
     let waits = cell.snapshots.awaited(&cell.leases, number, now.mono)?;
     Some(Action::Await(state.cell(), waits))
 }
@@ -182,7 +187,7 @@ pub(super) fn request_snapshot(
     mode: Mode,
 ) -> Result<pb::CreateSnapshotReply, CallError> {
     let is_taken =
-        state.snapshot_named(new.root, &new.name).is_some_and(|(_, snapshot)| snapshot.wanted == new);
+        state.trees().snapshot_named(new.root, &new.name).is_some_and(|(_, snapshot)| snapshot.wanted == new);
     let mut reply = pb::CreateSnapshotReply {
         is_taken,
         blocking_session: 0,
@@ -194,7 +199,7 @@ pub(super) fn request_snapshot(
     }
 
     require_snapshots(state)?;
-    state.check_snapshot(&new).or_else(|error| match error {
+    state.trees().check_snapshot(&new).or_else(|error| match error {
         FsError::Exists => rejected("the directory has a snapshot of that name: choose another".into()),
         FsError::NoSpace => rejected(format!(
             "a directory has at most {PER_DIRECTORY_MAX} snapshots, and a cell {SNAPSHOTS_MAX}, of which {TEMPORARY_MAX} for running clones: remove some"
@@ -227,6 +232,7 @@ fn hold(
     let state = group.state();
     let new = temporary(inode(request.inode), request.token)?;
     let taken = state
+        .trees()
         .snapshot_named(new.root, &new.name)
         .filter(|(_, taken)| taken.wanted == new && !request.dry_run);
     if request.release {
@@ -260,7 +266,10 @@ fn root(state: &MetaState, directory: InodeId, path: &[u8]) -> pb::SnapshotRoot 
 fn list(state: &MetaState, request: pb::ListSnapshotsRequest) -> Result<Action, CallError> {
     let status = |(number, snapshot): (&u64, &TreeSnapshot)| {
         let wanted = &snapshot.wanted;
-        let usage = snapshot.shown(wanted.root).and_then(|root| state.usage(root).ok()).unwrap_or_default();
+        let usage = snapshot
+            .shown(wanted.root)
+            .and_then(|root| state.accounts().usage(root).ok())
+            .unwrap_or_default();
         let origin = match wanted.origin {
             Origin::Manual => pb::SnapshotOrigin::Manual,
             Origin::Scheduled => pb::SnapshotOrigin::Schedule,
@@ -275,10 +284,10 @@ fn list(state: &MetaState, request: pb::ListSnapshotsRequest) -> Result<Action, 
             created_ns: snapshot.created.raw(),
             files: clamped(usage.files),
             length_bytes: clamped(usage.length),
-            held_bytes: state.held_bytes(*number),
+            held_bytes: state.shared_chunks().held_bytes(*number),
         }
     };
-    let later = state.tree_snapshots().range((Excluded(request.after), Unbounded));
+    let later = state.trees().tree_snapshots().range((Excluded(request.after), Unbounded));
     let wanted = later.filter(|(_, snapshot)| [0, snapshot.wanted.root.raw()].contains(&request.directory));
     respond(&pb::ListSnapshotsReply { snapshots: wanted.take(PAGE).map(status).collect() })
 }
@@ -289,7 +298,7 @@ fn set_schedule(
     root: InodeId,
     request: &pb::SetScheduleRequest,
 ) -> Result<Action, CallError> {
-    let schedules = state.snapshot_schedules();
+    let schedules = state.trees().snapshot_schedules();
     let mut new = None;
     if let Some(pb::SnapshotSchedule {
         every_s,
@@ -345,13 +354,14 @@ fn list_schedules(state: &MetaState, request: pb::ListSchedulesRequest) -> Resul
             keep_monthly,
         }
     };
-    let later = state.snapshot_schedules().range((Excluded(inode(request.after)), Unbounded));
+    let later = state.trees().snapshot_schedules().range((Excluded(inode(request.after)), Unbounded));
     respond(&pb::ListSchedulesReply { schedules: later.take(PAGE).map(status).collect() })
 }
 
 pub(super) fn overdue(state: &MetaState, now: TimeNs) -> Vec<pb::SnapshotRoot> {
-    let is_live = |directory| state.attributes(directory).is_ok_and(|attr| attr.nlink > 0);
+    let is_live = |directory| state.namespace().attributes(directory).is_ok_and(|attr| attr.nlink > 0);
     let late = state
+        .trees()
         .snapshot_schedules()
         .iter()
         .filter(|(directory, schedule)| schedule.is_overdue(now) && is_live(**directory));
@@ -363,7 +373,7 @@ pub(crate) fn describe(state: &MetaState, command: &TreeCommand) -> Option<(Stri
     let message = match command {
         TreeCommand::StartJob(job) => return Some(describe_job(job)),
         TreeCommand::Remove(number) => {
-            let wanted = &state.tree_snapshots().get(number)?.wanted;
+            let wanted = &state.trees().tree_snapshots().get(number)?.wanted;
             format!(
                 "snapshot {} of {} was removed",
                 wanted.name.as_bytes().escape_ascii(),
@@ -379,7 +389,7 @@ pub(crate) fn describe(state: &MetaState, command: &TreeCommand) -> Option<(Stri
         }
         TreeCommand::Schedule(root, None) => format!(
             "the schedule of {} was removed",
-            state.snapshot_schedules().get(root)?.path.escape_ascii()
+            state.trees().snapshot_schedules().get(root)?.path.escape_ascii()
         ),
         _ => return None,
     };

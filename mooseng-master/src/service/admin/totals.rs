@@ -10,7 +10,7 @@ use crate::service::decoding::{rejected, require_version};
 /// Refuses a feature until the totals are complete.
 pub(crate) fn require_totals(state: &MetaState, what: &str) -> Result<(), CallError> {
     require_version(state, FormatVersion::RESILIENCE, what)?;
-    if state.has_usage() {
+    if state.accounts().has_usage() {
         return Ok(());
     }
     rejected(format!(

@@ -26,8 +26,10 @@ fn plan(state: &MetaState, request: &pb::RestoreTrashRequest) -> Result<Plan, Fs
     let name = FileName::parse(&request.name).map_err(|_| FsError::Invalid)?;
     let [inode, parent] = [request.inode, request.parent].map(InodeId::from_raw);
     let is_dir = |attr: &Attributes| attr.kind == FileKind::Directory;
-    match state.attributes_at(parent, &name) {
-        Ok(there) if is_dir(&there) && state.attributes(inode).is_ok_and(|attr| is_dir(&attr)) => {
+    match state.namespace().attributes_at(parent, &name) {
+        Ok(there)
+            if is_dir(&there) && state.namespace().attributes(inode).is_ok_and(|attr| is_dir(&attr)) =>
+        {
             Ok(Plan::Present(there.inode))
         }
         _ => Ok(Plan::Restore(TrashCommand::Restore { inode, parent, name })),
@@ -71,7 +73,8 @@ pub(crate) fn restore_batch(
     for object in request.objects.iter().take_while(|object| names.insert((object.parent, &object.name))) {
         let inode = InodeId::from_raw(object.inode);
         let name = FileName::parse(&object.name);
-        let there = name.and_then(|name| state.attributes_at(InodeId::from_raw(object.parent), &name));
+        let there =
+            name.and_then(|name| state.namespace().attributes_at(InodeId::from_raw(object.parent), &name));
         known.push(match (plan(state, object), there) {
             (Err(error), _) => Some(result(Err(error))),
             (Ok(Plan::Present(inode)), _) => Some(result(Ok(inode))),

@@ -49,7 +49,7 @@ pub(crate) fn serve(
     let user = user(request, client_name(group.state(), from))?;
 
     // The token identifies the job, so a repeated request follows it instead of starting another.
-    let result = match (state.job(request.token), request.action()) {
+    let result = match (state.trees().job(request.token), request.action()) {
         (Some(job), action) => follow(cell, state, now, job, (inode(request.directory), &user), action),
         (None, TreeJobAction::Check | TreeJobAction::Start) => begin(cell, group, now, request, user),
         (None, TreeJobAction::Poll | TreeJobAction::Cancel) => {
@@ -71,8 +71,10 @@ fn reply(token: u64, state: TreeJobState) -> schema::TreeJobReply {
 
 /// Returns the name of the sender's session, or else its credential and address.
 fn client_name(state: &MetaState, from: &Principal) -> Arc<str> {
-    let session = stored_client_of(from).and_then(|client| state.session_of(&client));
-    let name = session.and_then(|session| state.session_name(session)).unwrap_or_else(|| audit::actor(from));
+    let session = stored_client_of(from).and_then(|client| state.session_table().session_of(&client));
+    let name = session
+        .and_then(|session| state.session_table().session_name(session))
+        .unwrap_or_else(|| audit::actor(from));
     Author::new(display_name(&name), None).client
 }
 
@@ -112,13 +114,13 @@ fn follow(
 
 fn status(state: &MetaState, job: &Job) -> schema::TreeJobReply {
     let objects_of = |top: Option<InodeId>| {
-        let usage = top.and_then(|top| state.usage(top).ok()).unwrap_or_default();
+        let usage = top.and_then(|top| state.accounts().usage(top).ok()).unwrap_or_default();
         clamped(usage.files + usage.directories + usage.others) + 1
     };
     let (total, safety) = match &job.wanted.task {
         Task::Clone { source, .. } => (objects_of(Some(*source)), None),
-        Task::Remove { .. } => (job.objects + objects_of(state.job_root(&job.wanted)), None),
-        Task::Restore { safety, .. } => (0, state.tree_snapshots().get(safety)),
+        Task::Remove { .. } => (job.objects + objects_of(state.trees().job_root(&job.wanted)), None),
+        Task::Restore { safety, .. } => (0, state.trees().tree_snapshots().get(safety)),
     };
     let phase = match job.outcome() {
         None => TreeJobState::Running,
@@ -179,7 +181,7 @@ fn begin(
             ));
         }
 
-        let frozen = match state.snapshot_named(root, &new.name) {
+        let frozen = match state.trees().snapshot_named(root, &new.name) {
             Some((_, frozen)) if checked.is_taken => frozen,
             _ => {
                 let blocking_session =
@@ -190,7 +192,11 @@ fn begin(
         };
         let top = frozen.shown(root).ok_or(FsError::NotFound)?;
         // Another file may have taken the name since the snapshot.
-        *source = if *source == root { top } else { state.attributes_at(top, &last_name(request)?)?.inode };
+        *source = if *source == root {
+            top
+        } else {
+            state.namespace().attributes_at(top, &last_name(request)?)?.inode
+        };
     }
 
     if is_dry_run {
@@ -205,7 +211,7 @@ fn parse(
     request: &schema::TreeJobRequest,
     user: User,
 ) -> Result<RequestedJob, CallError> {
-    match state.check_runs_jobs() {
+    match state.trees().check_runs_jobs() {
         Err(FsError::InUse) => {
             return rejected(format!(
                 "{RUNNING_MAX} clones, restores and removals are running: wait for some to end"
@@ -216,7 +222,7 @@ fn parse(
     let directory = inode(request.directory);
     let mut to_freeze = None;
     access.entries(directory);
-    state.check_search(&user, directory)?;
+    state.trees().check_search(&user, directory)?;
     let task = match request.task.as_ref().ok_or(BadMessage { field: "task" })? {
         WireTask::Clone(clone) => {
             let (parent, source) = find_source(state, access, &user, clone)?;
@@ -253,14 +259,14 @@ fn find_source(
 ) -> Result<(InodeId, Attributes), CallError> {
     at_most(task.source_path.len(), SYMLINK_MAX, "source_path")?;
     let mut parent = inode(task.source_directory);
-    let mut found = state.attributes(parent)?;
+    let mut found = state.namespace().attributes(parent)?;
     for name in task.source_path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         parent = found.inode;
         access.entries(parent);
-        state.check_search(user, parent)?;
-        found = match state.attributes_at(parent, &FileName::parse(name)?) {
+        state.trees().check_search(user, parent)?;
+        found = match state.namespace().attributes_at(parent, &FileName::parse(name)?) {
             Err(FsError::NotFound) if name == snapshot::DIRECTORY.as_bytes() => {
-                state.snapshot_directory(parent, false)?
+                state.trees().snapshot_directory(parent, false)?
             }
             other => other?,
         };
@@ -286,12 +292,12 @@ fn directory_to_freeze(
     parent: InodeId,
     source: &Attributes,
 ) -> Result<Option<InodeId>, CallError> {
-    if state.is_in_snapshot(source.inode) {
-        let is_snapshots_directory = state.original(source.inode).is_none();
+    if state.trees().is_in_snapshot(source.inode) {
+        let is_snapshots_directory = state.trees().original(source.inode).is_none();
         return if is_snapshots_directory { Err(FsError::NotSupported.into()) } else { Ok(None) };
     }
     let is_dir = source.kind == FileKind::Directory;
-    let root = if is_dir { *source } else { state.attributes(parent)? };
+    let root = if is_dir { *source } else { state.namespace().attributes(parent)? };
     if user.is_privileged || user.uid == root.uid {
         Ok(Some(root.inode))
     } else if is_dir {
@@ -308,7 +314,7 @@ fn restore_task(
     action: TreeJobAction,
 ) -> Result<Task, CallError> {
     let name = FileName::parse(&task.snapshot)?;
-    let Some(source) = state.directory_in_snapshot(directory, &name) else {
+    let Some(source) = state.trees().directory_in_snapshot(directory, &name) else {
         return rejected(format!(
             "the directory has no snapshot {}: see mooseng snapshot list",
             task.snapshot.escape_ascii()
@@ -316,7 +322,13 @@ fn restore_task(
     };
     let safety = match action {
         TreeJobAction::Check => 0,
-        _ => state.snapshot_named(directory, &FileName::parse(&task.safety)?).ok_or(FsError::NotFound)?.0,
+        _ => {
+            state
+                .trees()
+                .snapshot_named(directory, &FileName::parse(&task.safety)?)
+                .ok_or(FsError::NotFound)?
+                .0
+        }
     };
     Ok(Task::Restore { source, safety })
 }
@@ -328,17 +340,20 @@ fn running_duplicate<'a>(state: &'a MetaState, new: &NewJob) -> Result<Option<&'
         match &mut task {
             Task::Clone { source, .. } => {
                 let is_temporary = |(number, _): &(u64, _)| {
-                    state.tree_snapshots()[number].wanted.origin == Origin::Temporary
+                    state.trees().tree_snapshots()[number].wanted.origin == Origin::Temporary
                 };
-                *source =
-                    state.original(*source).filter(is_temporary).map_or(*source, |(_, original)| original);
+                *source = state
+                    .trees()
+                    .original(*source)
+                    .filter(is_temporary)
+                    .map_or(*source, |(_, original)| original);
             }
             Task::Restore { safety, .. } => *safety = 0,
             Task::Remove { .. } => {}
         }
         task
     };
-    for job in state.running_jobs().values() {
+    for job in state.trees().running_jobs().values() {
         let NewJob { directory, user, task, .. } = &job.wanted;
         if (*directory, user.uid) == (new.directory, new.user.uid)
             && job.is_working()
@@ -348,7 +363,8 @@ fn running_duplicate<'a>(state: &'a MetaState, new: &NewJob) -> Result<Option<&'
         }
         let are_restores = matches!((task, &new.task), (Task::Restore { .. }, Task::Restore { .. }));
         if are_restores
-            && (state.within(*directory)(new.directory) || state.within(new.directory)(*directory))
+            && (state.trees().within(*directory)(new.directory)
+                || state.trees().within(new.directory)(*directory))
         {
             return rejected("another restore of this tree is running: wait for it to end".into());
         }
@@ -358,20 +374,21 @@ fn running_duplicate<'a>(state: &'a MetaState, new: &NewJob) -> Result<Option<&'
 
 /// Finds the common causes of a failure before a snapshot is taken.
 fn check(state: &MetaState, job: &NewJob, now: TimeNs) -> Result<(), CallError> {
-    if state.is_in_snapshot(job.directory) {
+    if state.trees().is_in_snapshot(job.directory) {
         return Err(FsError::ReadOnly.into());
     }
     match &job.task {
         Task::Clone { name, existing: Existing::Refuse, .. }
-            if state.attributes_at(job.directory, name).is_ok() =>
+            if state.namespace().attributes_at(job.directory, name).is_ok() =>
         {
             Err(FsError::Exists.into())
         }
         Task::Clone { .. } => Ok(()),
-        Task::Remove { name, .. } => Ok(state.attributes_at(job.directory, name).map(drop)?),
+        Task::Remove { name, .. } => Ok(state.namespace().attributes_at(job.directory, name).map(drop)?),
         Task::Restore { source, .. } => {
-            let full = state.quota_in_way_of_restore(*source, now);
-            let Some(status) = full.and_then(|directory| state.quota(Account::Directory(directory), now))
+            let full = state.trees().quota_in_way_of_restore(*source, now);
+            let Some(status) =
+                full.and_then(|directory| state.accounts().quota(Account::Directory(directory), now))
             else {
                 return Ok(());
             };

@@ -38,14 +38,14 @@ fn get(group: &Group, now: Duration, request: pb::GetUsageRequest) -> Result<Act
     let state = group.state();
     let inode = InodeId::from_raw(request.inode);
     require_totals(state, "directory totals")?;
-    let usage = state.usage(inode)?;
+    let usage = state.accounts().usage(inode)?;
     respond(&pb::GetUsageReply {
         files: clamped(usage.files),
         directories: clamped(usage.directories),
         others: clamped(usage.others),
         length_bytes: clamped(usage.length),
         allocated_bytes: clamped(usage.allocated),
-        stored_bytes: clamped(state.stored_bytes(&usage)),
+        stored_bytes: clamped(state.accounts().stored_bytes(&usage)),
         junctions: junctions_below(state, inode),
     })
 }

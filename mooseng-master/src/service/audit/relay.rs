@@ -48,7 +48,7 @@ pub(crate) fn master_subject(id: MasterId) -> String {
 }
 
 fn is_recorded(state: &MetaState, subject: &str, id: u64) -> bool {
-    state.event_subject(subject).is_some_and(|recorded| recorded == id.to_string())
+    state.event_log().event_subject(subject).is_some_and(|recorded| recorded == id.to_string())
 }
 
 impl AuditState {

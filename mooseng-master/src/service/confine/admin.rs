@@ -41,7 +41,7 @@ pub(super) fn cluster_status(call: &mut ConfinedCall<'_>, body: Bytes) -> Result
 pub(super) fn list_cells(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Action, CallError> {
     let mut map: pb::CellMap = ask(call, body)?;
     let state = call.groups.root().state();
-    let export = state.export_by_id(call.confined.confinement.export).ok_or(FsError::NotFound)?;
+    let export = state.access().export_by_id(call.confined.confinement.export).ok_or(FsError::NotFound)?;
     let is_reached = |cell: u32| {
         let cell = u16::try_from(cell).map(CellId::from_raw);
         cell.is_ok_and(|cell| Confinement::of(export, cell, state).root != nowhere(cell))
@@ -57,7 +57,7 @@ pub(super) fn list_cells(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Act
         // An export inside a cell shows no junction, and may not include the cell's root.
         report.root.take_if(|_| export.cell != CellId::ROOT);
     }
-    let view = state.view(Confinement::of(export, CellId::ROOT, state), None);
+    let view = state.session_table().view(Confinement::of(export, CellId::ROOT, state), None);
     map.directories
         .retain(|directory| directory.attr.as_ref().is_some_and(|attr| view.sees(inode(attr.inode))));
     respond(&map)

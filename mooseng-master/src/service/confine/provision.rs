@@ -23,7 +23,7 @@ impl ConfinedCall<'_> {
         let Envelope { cell, now, .. } = self.envelope;
         let state = self.groups.of(cell)?.state();
         let top = self.confined.confinement.root;
-        state.attributes(top)?;
+        state.namespace().attributes(top)?;
         quotas::directory_at(&mut self.service.cell(cell).leases, state, now, top, path)
     }
 
@@ -43,7 +43,7 @@ impl ConfinedCall<'_> {
     /// Converts a path to one from the cell's root, under which the cluster's administrators see the quota or snapshot.
     fn in_cell(&self, path: &[u8]) -> Result<Bytes, FsError> {
         let root = self.groups.root().state();
-        let export = root.export_by_id(self.confined.confinement.export).ok_or(FsError::NotFound)?;
+        let export = root.access().export_by_id(self.confined.confinement.export).ok_or(FsError::NotFound)?;
         let depth =
             root.cell_map().junction_of(self.envelope.cell).map_or(0, |junction| junction.components.len());
         let all = names(&export.path).skip(depth).chain(names(path));
@@ -123,7 +123,8 @@ pub(super) fn remove_snapshot(
     call: &mut ConfinedCall<'_>,
     request: &pb::RemoveSnapshotRequest,
 ) -> Result<Action, CallError> {
-    let found = call.leader()?.state().tree_snapshots().get(&request.number).map(|snapshot| &snapshot.wanted);
+    let found =
+        call.leader()?.state().trees().tree_snapshots().get(&request.number).map(|snapshot| &snapshot.wanted);
     let snapshot = found
         .filter(|snapshot| matches!(snapshot.origin, Origin::Manual | Origin::Temporary))
         .ok_or(FsError::NotFound)?;

@@ -20,11 +20,11 @@ pub(in crate::service) fn confine_reply(
     response: &mut Reply,
 ) {
     let Some((session, confinement)) =
-        session.and_then(|session| Some((session, state.confinement(session)?)))
+        session.and_then(|session| Some((session, state.session_table().confinement(session)?)))
     else {
         return;
     };
-    restrict(state, &state.view(confinement, Some(session)), context, response);
+    restrict(state, &state.session_table().view(confinement, Some(session)), context, response);
     let last = if let Reply::Batch(responses) = &*response { responses.last() } else { Some(&*response) };
     if let Some(Reply::Refused(error)) = last
         && is_denial(*error)

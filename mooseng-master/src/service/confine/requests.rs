@@ -49,7 +49,9 @@ fn operation<R: Screened>(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Ou
     let named = call.confined.own_session(state, request.session())?;
     let screen = call.confined.screen(state, named);
     let confinement = *screen.view.confinement();
-    if let Some(session) = screen.session.filter(|session| state.confinement(*session) != Some(confinement)) {
+    if let Some(session) =
+        screen.session.filter(|session| state.session_table().confinement(*session) != Some(confinement))
+    {
         return Ok(Outcome::Prepare(ConfineCommand::Session { session, confinement }));
     }
     let screened = request.screen(&screen);
@@ -74,7 +76,7 @@ fn operation<R: Screened>(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Ou
             if matches!(**command, Command::Attr(_) | Command::Content(_))
                 && let Err(error) = screen.view.check_command(command)
                 && is_denial(error)
-                && state.stored_reply(id.id).is_none()
+                && state.session_table().stored_reply(id.id).is_none()
                 && let leases = &mut call.service.cell(state.cell()).leases
                 && delegation_conflicts(leases, state, command, Some(id.id.session), call.envelope.now)
                     .is_empty() =>
@@ -98,7 +100,7 @@ pub(super) fn open_session(
     }
     let export = call.confined.confinement.export;
     let client = stored_client(export, id16(&request.client_id, "client_id")?);
-    let is_new = call.leader()?.state().session_of(&client).is_none();
+    let is_new = call.leader()?.state().session_table().session_of(&client).is_none();
     if is_new && call.service.cell(call.envelope.cell).sessions.count_of(export) >= SESSIONS_MAX {
         return rejected(format!(
             "export {export} has {SESSIONS_MAX} sessions: unmount some clients, or evict their sessions"

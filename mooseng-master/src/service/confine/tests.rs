@@ -322,7 +322,7 @@ impl Rig {
     }
 
     fn exists(&self, inode: u64) -> bool {
-        self.leader.core.state().attributes(InodeId::from_raw(inode)).is_ok()
+        self.leader.core.state().namespace().attributes(InodeId::from_raw(inode)).is_ok()
     }
 
     fn refusals(&mut self) -> u64 {

@@ -22,7 +22,7 @@ pub(super) fn certify(
     now: TimeNs,
 ) -> Result<Option<Vec<pb::JoinCertificate>>, CallError> {
     // A token for an export never yields the client key, whatever the mode has become.
-    if state.security().mode == TlsMode::Off && export == 0 && !application.renews {
+    if state.access().security().mode == TlsMode::Off && export == 0 && !application.renews {
         return Ok(None);
     }
     if application.requests.is_empty() {
@@ -30,7 +30,7 @@ pub(super) fn certify(
             "this cluster admits machines with certificates: upgrade MooseNG on this machine".into(),
         );
     }
-    if export != 0 && state.export_by_id(ExportId::from_raw(export)).is_none() {
+    if export != 0 && state.access().export_by_id(ExportId::from_raw(export)).is_none() {
         return rejected(format!("the token's export was removed: {}", super::REMEDY));
     }
     let authority = security::issuer(cluster, state)?;

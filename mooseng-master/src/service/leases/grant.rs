@@ -22,8 +22,8 @@ const HEADROOM_MAX_BYTES: u64 = 64 << 30;
 /// changes them without a recall.
 fn is_withheld(state: &MetaState, directory: InodeId) -> bool {
     let is_pinned = !state.cell_map().is_empty()
-        && state.attributes(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED));
-    is_pinned || state.is_changed_by_job(directory)
+        && state.namespace().attributes(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED));
+    is_pinned || state.trees().is_changed_by_job(directory)
 }
 
 /// Grants a cell's delegations, and the reservations of space that back them.
@@ -59,7 +59,7 @@ impl Delegator<'_> {
         );
         let wanted = match attr.kind {
             FileKind::File => data,
-            FileKind::Directory => entries.when(!state.is_changed_by_job(attr.inode)),
+            FileKind::Directory => entries.when(!state.trees().is_changed_by_job(attr.inode)),
             _ => Rights::NONE,
         };
         let object = Rights::CACHE | leases.delegate(creation.session, attr.inode, wanted, now);
@@ -69,7 +69,7 @@ impl Delegator<'_> {
 
     /// Handles a change of entries. Returns whether all these directories are delegated to the session.
     pub(crate) fn delegate_entries(&mut self, state: &MetaState, now: Duration, names: &EntryChange) -> bool {
-        if state.is_read_only() {
+        if state.cells().is_read_only() {
             return false;
         }
         let Some(session) = names.delegate_to else { return false };
@@ -100,7 +100,7 @@ impl Delegator<'_> {
             Some(SpaceCheck::FoundOn(id)) if self.registry.get(id).is_some_and(fits) => return true,
             _ => {}
         }
-        let definition = state.class(class).map(|class| state.at_home(class));
+        let definition = state.goals().class(class).map(|class| state.goals().at_home(class));
         let placed = place_idle(self.registry, state, definition.as_ref(), |_, server| fits(server));
         let check = placed.first().map_or(SpaceCheck::Full, |copy| SpaceCheck::FoundOn(copy.server));
         self.reservations.set_checked(class, check, now);
@@ -115,7 +115,7 @@ impl Delegator<'_> {
         object: InodeId,
         now: Duration,
     ) -> bool {
-        let Ok(class) = state.class_of(object) else { return false };
+        let Ok(class) = state.goals().class_of(object) else { return false };
         let has_space = self.has_space(state, class, now);
         // Clients of earlier releases do not support reservations, and treat every delegation as one.
         let all_know = state.format_version() >= FormatVersion::RECLAIM;

@@ -13,10 +13,10 @@ use crate::service::reply_parts::addresses;
 impl Locator<'_> {
     /// Describes the content at a position, unless its own copies may have bytes that no other cell has.
     pub(in crate::service) fn replaceable(&self, at: Position) -> Option<WantedExtent> {
-        let (chunk, row) = self.state.placed_chunk(at)?;
+        let (chunk, row) = self.state.imports().placed_chunk(at)?;
         let readability =
             || Readability::of(chunk, self.state, &self.cluster.registry, self.ledger, self.now.mono);
-        let extent = self.state.extent_to_refetch(at)?;
+        let extent = self.state.imports().extent_to_refetch(at)?;
         if row.lease.is_some() && !readability().needs_replacement() {
             return None;
         }

@@ -60,8 +60,10 @@ pub(crate) fn list(
     let mut asked = BTreeSet::new();
     let state = group.state();
     locks.survey.extend(now.mono);
-    let names: BTreeMap<_, _> = state.sessions().into_iter().map(|row| (row.session, row.name)).collect();
-    let files = state.locks().files_after(inode(request.after.max(request.inode.saturating_sub(1))));
+    let names: BTreeMap<_, _> =
+        state.session_table().sessions().into_iter().map(|row| (row.session, row.name)).collect();
+    let files =
+        state.session_table().locks().files_after(inode(request.after.max(request.inode.saturating_sub(1))));
     for (inode, file) in files.take_while(|(inode, _)| request.inode == 0 || inode.raw() == request.inode) {
         if reply.locks.len() >= LIST_MAX {
             reply.end = false;
@@ -71,7 +73,7 @@ pub(crate) fn list(
         for (session, lock, waiting) in
             entries.filter(|(id, ..)| request.session == 0 || id.raw() == request.session)
         {
-            let lapsed = !state.session_is_active(session);
+            let lapsed = !state.session_table().session_is_active(session);
             if lock.is_none() && !lapsed && locks.sessions.conn(session).is_some() {
                 asked.insert(session);
                 reply.unreported += 1;
@@ -104,7 +106,7 @@ pub(crate) fn break_locks(
     group.must_serve_reads(now)?;
     require_version(group.state(), FormatVersion::POSIX, "cluster-wide locks")?;
     let pb::BreakLocksRequest { inode, session } = *request;
-    if !group.state().locks().holds(holder, file) {
+    if !group.state().session_table().locks().holds(holder, file) {
         return rejected(format!("session {session} holds no lock on inode {inode}: see mooseng lock list"));
     }
     let name = client_name(group.state(), holder);
@@ -130,8 +132,10 @@ impl Operation for pb::ReportLocksRequest {
         }
         let mut reported = Reported::new();
         let mut room = REPORTED_MAX;
-        for file in
-            self.files.iter().filter(|file| state.locks().delegate(inode(file.inode)) == Some(session))
+        for file in self
+            .files
+            .iter()
+            .filter(|file| state.session_table().locks().delegate(inode(file.inode)) == Some(session))
         {
             let held = locks_of(&file.locks, session)?.into_iter().map(|lock| (lock, false));
             let waiting = locks_of(&file.waiting, session)?.into_iter().map(|lock| (lock, true));

@@ -335,5 +335,5 @@ fn earlier_format_version_has_no_locks() {
     assert!(
         !it.leader.call(1, &pb::ResumeSessionRequest { session: 1, ..Default::default() }).unwrap().locks
     );
-    assert_eq!(it.leader.core.state().locks().total().delegations, 0);
+    assert_eq!(it.leader.core.state().session_table().locks().total().delegations, 0);
 }

@@ -38,7 +38,7 @@ pub(in crate::service) fn propose_change(
 /// Makes a request wait if it is too far ahead of its session's acknowledgements. The state would refuse it
 /// permanently.
 fn must_acknowledge(state: &MetaState, Request { id, acked_below }: Request) -> Result<(), CallError> {
-    let acked = state.acked_below(id.session).unwrap_or(0).max(acked_below);
+    let acked = state.session_table().acked_below(id.session).unwrap_or(0).max(acked_below);
     if id.seq.saturating_sub(acked) < UNACKED_MAX {
         return Ok(());
     }

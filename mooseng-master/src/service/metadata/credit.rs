@@ -37,7 +37,7 @@ fn parse(request: &schema::TakeCreditRequest) -> Result<CreditRequest, CallError
 /// Asks the largest holders for their credit.
 fn recall(call: &mut Call<'_>, state: &MetaState, request: &CreditRequest) {
     let sessions = &call.cells.state(state.cell()).sessions;
-    let mut holders: Vec<_> = state.credit_holders(request.account).collect();
+    let mut holders: Vec<_> = state.accounts().credit_holders(request.account).collect();
     holders.sort_by_key(|(_, left)| Reverse(if request.need.bytes > 0 { left.bytes } else { left.inodes }));
     if let Some(notice) = quota_notice(state, [request.account]) {
         for conn in holders.iter().filter_map(|holder| sessions.conn(holder.0)).take(RECALLS_MAX) {
@@ -55,24 +55,25 @@ fn assess(
     now: TimeNs,
 ) -> Result<Amount, Shortage> {
     if state.format_version() < FormatVersion::INTEGRITY {
-        return state.assess_credit(request, now);
+        return state.accounts().assess_credit(request, now);
     }
     let mono = call.now.mono;
     let cell = call.cells.state(state.cell());
     let mut files = unlinked::charges(state, &cell.sessions, |account| account == request.account);
     files.retain(|file| file.inode != request.inode);
     // A new entry of a directory needs bytes only if it names one of these files, which must not count twice.
-    let is_new_entry = state.getattr(request.inode).is_ok_and(|attr| attr.kind == FileKind::Directory);
+    let is_new_entry =
+        state.namespace().getattr(request.inode).is_ok_and(|attr| attr.kind == FileKind::Directory);
     let named_bytes = if is_new_entry { request.need.bytes } else { 0 };
     request.unlinked_bytes = unlinked::total(&files).saturating_sub(named_bytes);
-    let assessed = state.assess_credit(request, now);
+    let assessed = state.accounts().assess_credit(request, now);
     if assessed != Err(Shortage::Exceeded) {
         return assessed;
     }
     files.retain(|file| !cell.parked.shortages.may_be_closed(file.inode, mono));
     let certain =
         CreditRequest { unlinked_bytes: unlinked::total(&files).saturating_sub(named_bytes), ..*request };
-    state.assess_credit(&certain, now)?;
+    state.accounts().assess_credit(&certain, now)?;
     Err(Shortage::Held)
 }
 
@@ -84,7 +85,7 @@ impl Operation for schema::TakeCreditRequest {
         let state = call.state_in(request.session.cell())?;
         let now = call.groups.of(state.cell())?.steady_time(call.now);
         call.may_use(request.session)?;
-        let Some(status) = state.quota(request.account, now) else {
+        let Some(status) = state.accounts().quota(request.account, now) else {
             return respond(&pb::TakeCreditReply { granted: None, is_unlimited: true });
         };
         if request.need == Amount::ZERO {

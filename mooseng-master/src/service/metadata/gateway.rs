@@ -27,9 +27,10 @@ impl Operation for pb::DescribeNamesRequest {
         let mut access = Access::new(&mut call.cells.state(state.cell()).leases, state, None, call.now);
         access.entries(parent);
         let mut describe = |name: &[u8]| {
-            let attr = state.attributes_at(parent, &FileName::parse(name).ok()?).ok()?;
+            let attr = state.namespace().attributes_at(parent, &FileName::parse(name).ok()?).ok()?;
             access.listed(&attr);
-            let value = if attr.no_xattrs { None } else { state.getxattr(attr.inode, &self.xattr).ok() };
+            let value =
+                if attr.no_xattrs { None } else { state.namespace().getxattr(attr.inode, &self.xattr).ok() };
             Some(pb::DescribedName {
                 attr: Some(attr.into()),
                 value: value
@@ -54,7 +55,7 @@ impl Operation for schema::ChangedNamesRequest {
             self.since.map(|cursor| Cursor { log: TimeNs::from_raw(cursor.log), position: cursor.position });
         let describe = |name: &FileName| schema::ChangedName {
             name: Bytes::copy_from_slice(name.as_bytes()),
-            kind: state.attributes_at(parent, name).map_or(0, |attr| attr.kind.raw().into()),
+            kind: state.namespace().attributes_at(parent, name).map_or(0, |attr| attr.kind.raw().into()),
         };
         let page = since.and_then(|since| {
             let names: Vec<_> =
@@ -79,7 +80,7 @@ impl Operation for schema::GetGrowthRequest {
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_of(self.inode)?;
-        let attr = state.attributes(inode(self.inode))?;
+        let attr = state.namespace().attributes(inode(self.inode))?;
         let cell = call.cells.state(state.cell());
         let since_version = cell.recent.growth.since(&attr);
         let mut access = Access::new(&mut cell.leases, state, None, call.now);

@@ -84,7 +84,7 @@ fn place(
     conn: ConnId,
     failed: &[ServerId],
 ) -> Option<Vec<ServerId>> {
-    let class = state.at_home(state.class(class)?);
+    let class = state.goals().at_home(state.goals().class(class)?);
     let choice = place_in(space.cluster, state, now, Some(&class), space.cluster.location_of(conn), failed);
     let is_complete =
         choice.missing.is_empty() || choice.placed.len() >= space.copies_possible(state, &class);
@@ -109,7 +109,11 @@ pub(in crate::service) fn reply(
         _ => return Err(mismatched(response)),
     };
     // A repeated request may get the stored reply about a reservation that has ended.
-    let row = state.chunk_reservation(first).filter(|row| row.session == session).ok_or(FsError::NoSpace)?;
+    let row = state
+        .chunk_table()
+        .chunk_reservation(first)
+        .filter(|row| row.session == session)
+        .ok_or(FsError::NoSpace)?;
     // The commit vouches for every server, so the chain must leave none out.
     let writer = cluster.location_of(conn).map_or("", |place| place.region);
     let chain = cluster.registry.chain(writer, first, &row.servers, now.mono);

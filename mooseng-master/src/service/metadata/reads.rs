@@ -36,12 +36,13 @@ impl Operation for pb::LookupRequest {
         if access.must_wait() {
             return Ok(access.wait());
         }
-        let attr = match state.attributes_at(parent, &FileName::parse(&self.name)?) {
+        let attr = match state.namespace().attributes_at(parent, &FileName::parse(&self.name)?) {
             Err(FsError::NotFound) if self.name == mooseng_types::snapshot::DIRECTORY => {
                 let is_export = state
+                    .session_table()
                     .confinement(session(self.session))
                     .is_some_and(|confinement| confinement.root == parent);
-                state.snapshot_directory(parent, is_export)?
+                state.trees().snapshot_directory(parent, is_export)?
             }
             found => found?,
         };
@@ -84,13 +85,13 @@ impl Operation for pb::GetAttrRequest {
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_of(self.inode)?;
-        let attr = state.attributes(inode(self.inode))?;
+        let attr = state.namespace().attributes(inode(self.inode))?;
         let now = call.now;
         let by = session(self.session);
         let delegate = self.delegate
             && !call.pending.is_changed_by_other(attr.inode, by)
             && (attr.kind == FileKind::File
-                || (state.session_exists(by)
+                || (state.session_table().session_exists(by)
                     && call.delegator(state.cell()).may_delegate(state, by, attr.inode, now.mono)));
         let needs_length = call.needs_length(self.session, attr.inode);
         let mut access = call.access(state, self.session);
@@ -123,9 +124,9 @@ impl Operation for pb::ReaddirRequest {
         if access.must_wait() {
             return Ok(access.wait());
         }
-        let listing = state.readdir(inode(self.inode), self.cookie, entries_max)?;
+        let listing = state.namespace().readdir(inode(self.inode), self.cookie, entries_max)?;
         let entries = listing.entries.into_iter().map(|entry| {
-            let attr = if self.plus { state.attributes(entry.inode).ok() } else { None };
+            let attr = if self.plus { state.namespace().attributes(entry.inode).ok() } else { None };
             let leased = attr.as_ref().is_some_and(|attr| access.listed(attr));
             pb::DirEntry {
                 inode: entry.inode.raw(),
@@ -181,7 +182,7 @@ impl Operation for pb::ReadlinkRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
-        let target = call.state_of(self.inode)?.readlink(inode(self.inode))?;
+        let target = call.state_of(self.inode)?.namespace().readlink(inode(self.inode))?;
         respond(&pb::ReadlinkReply { target })
     }
 }
@@ -201,7 +202,7 @@ impl Operation for pb::GetXattrRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
-        let value = call.state_of(self.inode)?.getxattr(inode(self.inode), &self.name)?;
+        let value = call.state_of(self.inode)?.namespace().getxattr(inode(self.inode), &self.name)?;
         respond(&pb::GetXattrReply { value })
     }
 }
@@ -227,7 +228,7 @@ impl Operation for pb::ListXattrRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
-        let names = call.state_of(self.inode)?.listxattr(inode(self.inode))?;
+        let names = call.state_of(self.inode)?.namespace().listxattr(inode(self.inode))?;
         respond(&pb::ListXattrReply { names })
     }
 }
@@ -254,7 +255,7 @@ impl Operation for pb::GetParentRequest {
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_of(self.inode)?;
-        let parent = state.directory_of(inode(self.inode))?;
+        let parent = state.namespace().directory_of(inode(self.inode))?;
         let mut access = call.access(state, self.session);
         if let Some(parent) = parent {
             // Another session may have moved the object out of a delegated directory.
@@ -288,12 +289,12 @@ impl Operation for schema::OpenRequest {
         call.may_use(session(self.session))?;
         let id = session(self.session);
         let target = inode(self.inode);
-        if !state.session_is_active(id) {
+        if !state.session_table().session_is_active(id) {
             return Err(FsError::SessionExpired.into());
         }
-        let attr = state.attributes(target)?;
+        let attr = state.namespace().attributes(target)?;
         let cell = call.cells.state(state.cell());
-        let tail = state.tails().get(&target).and_then(|tail| state.chunk(tail.chunk));
+        let tail = state.session_table().tails().get(&target).and_then(|tail| state.chunk(tail.chunk));
         if self.is_report {
             cell.leases.tails.forget_opener(target, id);
         } else if tail.is_some_and(|row| row.lease != Some(id)) && !cell.sessions.may_have_open(id, target) {
@@ -304,7 +305,7 @@ impl Operation for schema::OpenRequest {
         if self.is_report {
             return respond(&pb::OpenReply::default());
         }
-        let inline = if attr.kind == FileKind::File { state.inline(target) } else { None };
+        let inline = if attr.kind == FileKind::File { state.namespace().inline(target) } else { None };
         let reply = pb::OpenReply { attr: Some(attr.into()), inline };
         reply_with_content(call.access(state, self.session), state, self.inode, &reply)
     }
@@ -395,13 +396,11 @@ impl Operation for pb::LocateFilesRequest {
         let state = call.state_in(by.cell())?;
         call.may_use(by)?;
         let leases = &call.cells.state(state.cell()).leases;
-        let settled = self
-            .inodes
-            .into_iter()
-            .map(inode)
-            .filter(|file| !leases.may_be_buffered(*file, by, now) && !state.tails().contains_key(file));
+        let settled = self.inodes.into_iter().map(inode).filter(|file| {
+            !leases.may_be_buffered(*file, by, now) && !state.session_table().tails().contains_key(file)
+        });
         let files: Vec<pb::Attr> =
-            settled.filter_map(|file| Some(state.attributes(file).ok()?.into())).collect();
+            settled.filter_map(|file| Some(state.namespace().attributes(file).ok()?.into())).collect();
         let contents = files.iter().filter_map(|attr| call.locator(state, self.session).content(conn, attr));
         respond(&pb::LocateFilesReply {
             contents: contents.filter(|content| content.encoded_len() <= CONTENT_BYTES_MAX).collect(),
@@ -428,6 +427,6 @@ pub(super) fn reply_with_content(
     raw: u64,
     reply: &impl Message,
 ) -> Result<Action, CallError> {
-    access.object(&state.attributes(inode(raw))?);
+    access.object(&state.namespace().attributes(inode(raw))?);
     access.reply(reply)
 }

@@ -31,7 +31,7 @@ pub(in crate::service) fn redirect(
     // Earlier chunkservers would serve a newer version. After a restore, an absent server may have the newest bytes.
     if siblings().next().is_none()
         || state.format_version() < FormatVersion::INTEGRITY
-        || state.timeline().holds_deletions
+        || state.timelines().timeline().holds_deletions
     {
         return Ok(());
     }

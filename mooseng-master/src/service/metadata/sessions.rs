@@ -50,7 +50,9 @@ pub(super) fn open_session(
             |other: [u8; 16]| export_of(&client).is_none_or(|export| export_of(&other) == Some(export));
         let is_predecessor =
             |row: &&SessionRow| row.name == name && row.client != client && is_reachable(row.client);
-        for SessionRow { session, .. } in group.state().sessions().iter().filter(is_predecessor) {
+        for SessionRow { session, .. } in
+            group.state().session_table().sessions().iter().filter(is_predecessor)
+        {
             call.cells.state(cell).sessions.replaced(*session);
         }
     }
@@ -81,8 +83,8 @@ pub(crate) fn session_reply(
         read_lease_ms: None,
         write_back_bytes: None,
         locks: lock_handler::are_supported(state),
-        locks_revoked: state.locks().is_revoked(session),
-        cell_read_only: state.is_read_only(),
+        locks_revoked: state.session_table().locks().is_revoked(session),
+        cell_read_only: state.cells().is_read_only(),
         packed: state.format_version() >= FormatVersion::PACKED,
         regions: None,
         quotas: crate::service::reply_parts::quota_notice(state, []),
@@ -102,7 +104,9 @@ impl Operation for schema::ResumeSessionRequest {
         let id = session(self.session);
         let group = groups.of_session(id)?;
         group.must_serve_reads(now)?;
-        if !group.state().session_is_active(id) || call.cells.state(group.cell()).sessions.is_lapsed(id) {
+        if !group.state().session_table().session_is_active(id)
+            || call.cells.state(group.cell()).sessions.is_lapsed(id)
+        {
             return Err(FsError::SessionExpired.into());
         }
         call.may_use(id)?;
@@ -149,14 +153,14 @@ impl Operation for schema::ResumeSessionRequest {
             timeout_ms: timeout_ms(&call.cluster.config),
             masters: master_addresses(group),
             locks: lock_handler::are_supported(group.state()),
-            locks_revoked: group.state().locks().is_revoked(id),
-            cell_read_only: group.state().is_read_only(),
+            locks_revoked: group.state().session_table().locks().is_revoked(id),
+            cell_read_only: group.state().cells().is_read_only(),
             packed: group.state().format_version() >= FormatVersion::PACKED,
             regions: region_map_for(groups.root(), group),
             refuses_growth: group.storage().refuses_growth(),
             quotas: crate::service::reply_parts::quota_notice(
                 group.state(),
-                group.state().excess_credit(id, group.steady_time(call.now)),
+                group.state().accounts().excess_credit(id, group.steady_time(call.now)),
             ),
             write_back_bytes: Some(call.delegator(group.cell()).reserve(group.state(), id, now)),
             read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
@@ -321,7 +325,11 @@ mod tests {
             let mut call = Call { cluster, cells, pending, out, metrics, groups, from: &from, conn, now };
             open_session(&mut call, request(client)).unwrap();
             leader.pass(Duration::from_secs(3));
-            assert_eq!(leader.core.state().sessions().len(), sessions_left, "client {client}");
+            assert_eq!(
+                leader.core.state().session_table().sessions().len(),
+                sessions_left,
+                "client {client}"
+            );
         }
     }
 }

@@ -71,7 +71,7 @@ impl Operation for pb::CheckSpaceRequest {
         let now = call.now.mono;
         let state = call.state_of(self.inode)?;
         let mut placer = call.cells.state(state.cell()).placer(call.cluster, call.out);
-        let attr = state.attributes(inode(self.inode))?;
+        let attr = state.namespace().attributes(inode(self.inode))?;
         let inside = attr.size.saturating_sub(self.offset).min(self.length);
         let needed = self.length - inside.min(attr.allocated().unwrap_or(attr.size));
         let fits = |trash| needed <= placer.space().free_bytes_for(state, attr.inode, trash);
@@ -123,7 +123,8 @@ impl Operation for schema::StatFsRequest {
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_in(call.out.cell_of(call.conn))?;
-        let class = state.class_for(if self.inode == 0 { state.cell().root() } else { inode(self.inode) });
+        let class =
+            state.goals().class_for(if self.inode == 0 { state.cell().root() } else { inode(self.inode) });
         let (goal, strictness) = class.map_or((Goal::any(1), Strictness::default()), |class| {
             (class.goal(ClassState::Keep).clone(), class.strictness)
         });
@@ -156,9 +157,9 @@ impl Operation for pb::MapDataRequest {
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_of(self.inode)?;
         let first = ChunkIndex::of_offset(self.offset).ok_or(FsError::FileTooLarge)?;
-        let map = state.map_data(inode(self.inode), first)?;
+        let map = state.namespace().map_data(inode(self.inode), first)?;
         let reply = pb::MapDataReply {
-            attr: Some(state.attributes(inode(self.inode))?.into()),
+            attr: Some(state.namespace().attributes(inode(self.inode))?.into()),
             data: map.data.iter().map(|range| pb::FileRange { from: range.start, to: range.end }).collect(),
             next: map.next,
             inline: map.is_inline,

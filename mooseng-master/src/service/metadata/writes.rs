@@ -24,7 +24,8 @@ impl Change for pb::GrantWriteRequest {
     /// The handler counts a blocked write against a region before the permission is checked.
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         screen.mask(&mut self.inode);
-        let is_repeated = screen.state.stored_reply(request(self.meta.as_ref())?.id).is_some();
+        let is_repeated =
+            screen.state.session_table().stored_reply(request(self.meta.as_ref())?.id).is_some();
         match screen.view.check_write(inode(self.inode)) {
             Err(FsError::ReadOnly) if !is_repeated => return Err(FsError::ReadOnly.into()),
             // Another client's buffered change may yet permit the write. The writer then tries the same servers again.
@@ -85,7 +86,7 @@ impl Change for pb::CommitWriteRequest {
         }
 
         if let Ok(group) = call.groups.of_inode(inode)
-            && let Ok(before) = group.state().attributes(inode)
+            && let Ok(before) = group.state().namespace().attributes(inode)
         {
             call.cells.state(group.cell()).recent.growth.expect(&before, &chunks);
         }

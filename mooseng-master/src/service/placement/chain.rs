@@ -180,6 +180,7 @@ impl Placer<'_> {
         let listed = lease.servers();
         let (goal, strictness) = lease
             .state
+            .goals()
             .goal_for(lease.row, now.wall)
             .unwrap_or_else(|| (Goal::any(1), Strictness::default()));
         let is_shard = !replica.is_full_copy() && goal.code().is_some();
@@ -264,8 +265,10 @@ impl Placer<'_> {
         if target != full && copy.version >= lease.row.granted {
             return Ok(Some(ChainChange::Renew));
         }
-        let source =
-            Source::Leased { address: source.address.clone(), origin: lease.state.origin_of(lease.chunk) };
+        let source = Source::Leased {
+            address: source.address.clone(),
+            origin: lease.state.timelines().origin_of(lease.chunk),
+        };
         let fetch = Fetch {
             replica,
             version: copy.version,

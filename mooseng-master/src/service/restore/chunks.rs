@@ -42,10 +42,11 @@ pub(crate) fn check_grant(
     else {
         return Ok(());
     };
-    let placed = if state.was_restored() { state.placed_chunk((inode, index)) } else { None };
+    let placed =
+        if state.timelines().was_restored() { state.imports().placed_chunk((inode, index)) } else { None };
     let Some((top, view)) = placed.filter(|(_, row)| row.lease.is_none()) else { return Ok(()) };
     let registry = &cluster.registry;
-    let is_unconfirmed = state.timeline().holds_deletions;
+    let is_unconfirmed = state.timelines().timeline().holds_deletions;
     let inspector = Inspector::new(state, registry, ledger, now.wall, now.mono);
     let will_report = |(id, _)| {
         registry.get(id).is_some_and(|server| {
@@ -80,9 +81,9 @@ fn restored_chunks(
     view: &ChunkRow,
 ) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
     std::iter::once(top)
-        .chain(view.below.iter().flat_map(|below| state.stack_ids(below.chunk)))
+        .chain(view.below.iter().flat_map(|below| state.shared_chunks().stack_ids(below.chunk)))
         .filter_map(|chunk| Some((chunk, state.chunk(chunk)?)))
-        .filter(|(chunk, row)| !state.lost_versions(*chunk, row).is_empty())
+        .filter(|(chunk, row)| !state.timelines().lost_versions(*chunk, row).is_empty())
 }
 
 /// Whether the chunks at a file's position are not where their rows say, and the search for them has not ended. A
@@ -93,7 +94,7 @@ pub(crate) fn may_be_found(inspector: Inspector<'_>, top: ChunkId, view: &ChunkR
     let is_sought = |(chunk, row): (ChunkId, ChunkRow)| {
         ledger.sought.contains(chunk) || inspector.search(chunk, &row).is_some()
     };
-    state.timeline().holds_deletions
+    state.timelines().timeline().holds_deletions
         && view.lease.is_none()
         && chunks().any(|(chunk, row)| inspector.is_displaced(chunk, &row))
         && (!ledger.has_reports || !ledger.is_counted() || chunks().any(is_sought))

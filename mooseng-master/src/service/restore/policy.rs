@@ -22,7 +22,7 @@ const DISMISSED_MAX: usize = 256;
 pub(crate) fn record(cluster: &Cluster, root: &MetaState, now: TimeNs) -> Option<Bytes> {
     let credentials = &cluster.registry.credentials;
     let key = credentials.cluster_key()?;
-    let issuer = credentials.issuer(root.security()).transpose().ok()?;
+    let issuer = credentials.issuer(root.access().security()).transpose().ok()?;
     tls::record::seal(root.policy_rows().encode().into(), cluster.config.cluster, key, issuer.as_ref(), now)
         .inspect_err(
             |error| tracing::warn!(%error, "failed to sign the security policy; a restore would lose it"),
@@ -51,7 +51,9 @@ pub(crate) fn admit(
             Err(CallError::Unavailable { message })
         }
         pb::Role::Client | pb::Role::Admin
-            if root.timeline().holds_deletions && cluster.is_young(now) && !has_witnesses(cluster) =>
+            if root.timelines().timeline().holds_deletions
+                && cluster.is_young(now)
+                && !has_witnesses(cluster) =>
         {
             Err(just_started())
         }
@@ -109,7 +111,7 @@ pub(crate) fn offered(
 fn open(cluster: &Cluster, root: &MetaState, now: TimeNs, record: &[u8]) -> Result<PolicyRows, String> {
     let key = cluster.registry.credentials.cluster_key().ok_or("this master has no cluster key")?;
     let trusted: Vec<Bytes> =
-        root.security().authorities.iter().map(|authority| authority.certificate.clone()).collect();
+        root.access().security().authorities.iter().map(|authority| authority.certificate.clone()).collect();
     let rows = tls::record::open(record, cluster.config.cluster, key, &trusted, now)
         .map_err(|error| error.to_string())?;
     if rows.len() > PolicyRows::BYTES_MAX {

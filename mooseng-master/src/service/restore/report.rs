@@ -52,7 +52,7 @@ pub(crate) fn page(
         server.is_up(now) || (!is_excused && ledger.availabilities.of(id) != Availability::Gone)
     });
     respond(&RestoreReportReply {
-        was_restored: state.was_restored(),
+        was_restored: state.timelines().was_restored(),
         is_searching: awaits_server
             || !ledger.has_reports
             || !ledger.is_complete()
@@ -71,11 +71,11 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
     for (chunk, cursor) in unfinished.into_iter().chain(later) {
         let Some(row) = state.chunk(chunk) else { continue };
         let may_repeat = row.is_shared()
-            || state.attributes(row.inode).is_ok_and(|file| file.size > CHUNK_SIZE)
+            || state.namespace().attributes(row.inode).is_ok_and(|file| file.size > CHUNK_SIZE)
             || row.below.is_some()
-            || state.patch_over(chunk, &row).is_some()
-            || state.is_changed_file(row.inode);
-        let (files, next_holder) = state.holders_of(chunk, cursor, PAGE_MAX);
+            || state.chunk_table().patch_over(chunk, &row).is_some()
+            || state.timelines().is_changed_file(row.inode);
+        let (files, next_holder) = state.shared_chunks().holders_of(chunk, cursor, PAGE_MAX);
         let may_repeat = may_repeat || files.len() > 1;
         page.files.extend(files.into_iter().map(|inode| pb::RestoredFile { inode: inode.raw(), may_repeat }));
         if page.files.len() >= PAGE_MAX || !next_holder.is_empty() {
@@ -89,9 +89,9 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
 
 fn changed(state: &MetaState, after: InodeId) -> RestoreReportReply {
     let mut page = RestoreReportReply::default();
-    for (count, (inode, is_latest)) in (1..).zip(state.changed_files(after, PAGE_MAX)) {
+    for (count, (inode, is_latest)) in (1..).zip(state.timelines().changed_files(after, PAGE_MAX)) {
         if is_latest {
-            let files = std::iter::once(inode).chain(state.dependent_versions(inode));
+            let files = std::iter::once(inode).chain(state.shared_chunks().dependent_versions(inode));
             page.files.extend(files.map(|inode| pb::RestoredFile { inode: inode.raw(), may_repeat: false }));
         }
         if page.files.len().max(count) >= PAGE_MAX {

@@ -33,10 +33,10 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
     let own = state.role();
     let reports = groups.reports();
     let map = groups.root().state().cell_map();
-    let point = describe_point(&state.sources(), now, reply);
+    let point = describe_point(&state.imports().sources(), now, reply);
     if reply.notes.is_empty() && point.is_none() {
         if own.awaits_base(state.cell())
-            && let Some(at) = state.handed_over_at()
+            && let Some(at) = state.cells().handed_over_at()
         {
             reply.recovery_point_ns = Some(at.raw());
             reply.recovery_point_age_ms = Some(age_ms(at, now));

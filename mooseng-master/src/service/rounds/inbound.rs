@@ -147,7 +147,8 @@ impl Inbound {
                 let decoded: Result<Vec<_>, _> =
                     page.records.iter().map(|bytes| Record::decode(bytes)).collect();
                 let why = |error| {
-                    let oversized = page.records.iter().find_map(|bytes| state.oversized_path(bytes));
+                    let oversized =
+                        page.records.iter().find_map(|bytes| state.path_table().oversized_path(bytes));
                     match oversized {
                         Some(path) => too_many_versions(&path),
                         None => format!("a record of the source cannot be decoded: {error}"),
@@ -155,7 +156,8 @@ impl Inbound {
                 };
                 let records =
                     decoded.map_err(|error| self.subscriber.give_up(page.snapshot, why(error))).ok()?;
-                if let Some(class) = awaited_class(&records, |class| state.awaits_class(root, class)) {
+                if let Some(class) = awaited_class(&records, |class| state.cells().awaits_class(root, class))
+                {
                     let why = format!(
                         "the round waits until this cell has inherited storage class {}: check that its masters reach cell 0",
                         class.raw()
@@ -237,7 +239,7 @@ impl SubscriberHandler<'_> {
             _ if stage == RoleStage::Steady && cell != role.primary => Some(InstallStep::Forget),
             phase => phase.map(|_| InstallStep::Discard),
         };
-        let mut former = group.state().sources().into_iter().filter(|(cell, _)| is_former(cell));
+        let mut former = group.state().imports().sources().into_iter().filter(|(cell, _)| is_former(cell));
         let Some((source, step)) = former.find_map(|(cell, inbound)| Some((cell, step(cell, inbound)?)))
         else {
             rounds.is_retired = true;
@@ -255,7 +257,7 @@ impl SubscriberHandler<'_> {
     fn merge(&mut self, gate: &mut MergeGate, group: &mut Group, source: CellId, now: Now) -> bool {
         let command = InstallCommand { source, step: InstallStep::Install }.into();
         self.member.propose_merge(gate, Subject::Round(source), group, now, command, |state| {
-            state.merge_touches(source)
+            state.imports().merge_touches(source)
         })
     }
 
@@ -268,7 +270,7 @@ impl SubscriberHandler<'_> {
         source: &Source,
         now: Now,
     ) {
-        let logged = group.state().source(source.cell).unwrap_or_default();
+        let logged = group.state().imports().source(source.cell).unwrap_or_default();
         self.follow_log(inbound, source.cell, &logged, now.mono);
         let importer = self.imports.of(source.cell);
         importer.set_rate(source.bandwidth_limit);
@@ -403,7 +405,7 @@ fn source_status(
     source: &Source,
     now: Now,
 ) -> pb::SourceStatus {
-    let logged = group.state().source(source.cell).unwrap_or_default();
+    let logged = group.state().imports().source(source.cell).unwrap_or_default();
     let cell = cell.filter(|(rounds, _)| rounds.term == group.node().term());
     let fresh = Inbound::new(0, now.mono);
     let inbound = cell.and_then(|(rounds, _)| rounds.inbound.get(&source.cell)).unwrap_or(&fresh);
@@ -468,7 +470,8 @@ impl Progress {
 /// Returns how long the round from a source waits before it omits a file; `None` if either cell's format is too old.
 fn patience(state: &MetaState, source: CellId, reports: &CellReports) -> Option<Duration> {
     let oldest = reports.latest(source)?.level.min(state.format_version().raw().into());
-    let patience = if state.source(source)?.round?.omitted.any() { Duration::ZERO } else { OMIT_AFTER };
+    let patience =
+        if state.imports().source(source)?.round?.omitted.any() { Duration::ZERO } else { OMIT_AFTER };
     (oldest >= u32::from(FormatVersion::RESILIENCE.raw())).then_some(patience)
 }
 

@@ -57,7 +57,7 @@ impl MemberHandler<'_> {
         command: Command,
         touches: impl FnOnce(&MetaState) -> Vec<InodeId>,
     ) -> bool {
-        if !gate.is_due(subject, now.mono) || group.state().is_moving_paths() {
+        if !gate.is_due(subject, now.mono) || group.state().path_table().is_moving_paths() {
             return false;
         }
         let cell = group.cell();
@@ -85,7 +85,7 @@ impl MemberHandler<'_> {
         reports: &CellReports,
         now: Now,
     ) {
-        if group.state().is_moving_paths() {
+        if group.state().path_table().is_moving_paths() {
             let gate = &mut rounds.merging.gate;
             let has_room = may_log(group) && !group.storage().refuses_growth();
             if has_room
@@ -110,7 +110,7 @@ impl MemberHandler<'_> {
             return;
         }
         if paths.is_empty() {
-            *paths = group.state().paths_to_materialize(merging.cursor.as_ref(), OUTDATED_MAX);
+            *paths = group.state().path_table().paths_to_materialize(merging.cursor.as_ref(), OUTDATED_MAX);
             let is_clean = paths.is_empty() && merging.cursor.is_none();
             merging.clean_at = if is_clean { applied } else { None };
             merging.cursor = if paths.len() == OUTDATED_MAX { paths.last().cloned() } else { None };
@@ -120,7 +120,7 @@ impl MemberHandler<'_> {
         let batch = &paths[..paths.len().min(MERGE_PATHS_MAX)];
         let command = MergeCommand::Materialize { paths: batch.to_vec() }.into();
         if self.propose_merge(&mut merging.gate, Subject::Names, group, now, command, |state| {
-            state.materialize_touches(batch)
+            state.imports().materialize_touches(batch)
         }) {
             paths.drain(..batch.len());
         }
@@ -133,23 +133,26 @@ impl MemberHandler<'_> {
         merging.collect_at = now + SCAN_EVERY;
         let state = group.state();
         let Some(members) = state.members() else { return };
-        if state.shared_counts().tombstones == 0 {
+        if state.path_table().shared_counts().tombstones == 0 {
             return;
         }
         let peer = |cell| Peer {
-            acknowledged: state.acknowledged(cell),
+            acknowledged: state.imports().acknowledged(cell),
             peers: reported(reports, cell).map(|status| {
                 status.peers.into_iter().filter_map(|id| crate::wire::read_cell(id).ok()).collect()
             }),
         };
-        let Ok(stable) = stable_vector(group.cell(), &state.known_vector(), members, peer) else { return };
+        let Ok(stable) = stable_vector(group.cell(), &state.path_table().known_vector(), members, peer)
+        else {
+            return;
+        };
         let tombstone = |key: PathKey| Tombstone {
-            entry: state.path_row(&key).entry,
-            has_entries_below: state.has_paths_below(&key),
+            entry: state.path_table().path_row(&key).entry,
+            has_entries_below: state.path_table().has_paths_below(&key),
             key,
         };
         let paths = merging.collector.step(&stable, |after, limit| {
-            state.tombstone_paths(after, limit).into_iter().map(tombstone).collect()
+            state.path_table().tombstone_paths(after, limit).into_iter().map(tombstone).collect()
         });
         if !paths.is_empty() {
             merging.is_collecting = true;
@@ -171,7 +174,7 @@ pub(in crate::service) fn shared_status(
     now: Now,
 ) -> Option<pb::SharedStatus> {
     let peers = &state.members()?.peers;
-    let counts = state.shared_counts();
+    let counts = state.path_table().shared_counts();
     let stamps =
         peers.iter().filter_map(|&cell| Some((cell, TimeNs::from_raw(reported(reports, cell)?.clock_ns))));
     let skew = largest_skew(stamps, now.wall).map(|skew| pb::ClockSkew {

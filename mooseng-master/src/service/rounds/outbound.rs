@@ -105,7 +105,7 @@ impl SourceHandler<'_> {
         if rounds.releases > 0 {
             return;
         }
-        let snapshots = group.state().snapshots();
+        let snapshots = group.state().cuts().snapshots();
         let members = group.state().members();
         let silence_max = members.map_or(SILENCE_MAX, |_| MEMBER_SILENCE_MAX);
         for (&subscriber, logged) in &snapshots.subscribers {
@@ -145,14 +145,15 @@ impl SourceHandler<'_> {
             !asking.contains(cell)
                 && open == 0
                 && now.mono < outbound.heard_at + GATHER_SILENCE_MAX
-                && state.has_changes_since(SnapshotId::from_raw(base))
+                && state.cuts().has_changes_since(SnapshotId::from_raw(base))
         };
         let mut others = rounds.outbound.iter().filter(could_share).map(|(cell, _)| *cell).peekable();
-        let is_worthwhile =
-            || state.members().is_some() && others.peek().is_some() && !state.cut_blockers(1).is_empty();
+        let is_worthwhile = || {
+            state.members().is_some() && others.peek().is_some() && !state.cuts().cut_blockers(1).is_empty()
+        };
         match rounds.gathering.poll(now.mono, group.rtt_max(), is_worthwhile) {
             Gather::Prompt => {
-                let next = state.snapshots().snapshots.keys().next_back().map_or(0, |id| id.raw()) + 1;
+                let next = state.cuts().snapshots().snapshots.keys().next_back().map_or(0, |id| id.raw()) + 1;
                 for cell in others {
                     has_shipped(self.messages, group, cell, next);
                 }
@@ -212,8 +213,10 @@ impl SourceHandler<'_> {
         let (base, open) = snapshots_of(state, subscriber);
         let work = &self.snapshots.work;
         let problem = match (work.cutter.status(subscriber), work.abandonments.get(&subscriber)) {
-            _ if state.is_moving_paths() && group.storage().refuses_growth() => MOVE_LACKS_SPACE.into(),
-            _ if state.is_moving_paths() => MOVING.into(),
+            _ if state.path_table().is_moving_paths() && group.storage().refuses_growth() => {
+                MOVE_LACKS_SPACE.into()
+            }
+            _ if state.path_table().is_moving_paths() => MOVING.into(),
             (CutStatus::Waiting { attempts: 1.., blocker: Some(lease) }, _) => format!(
                 "no snapshot can be cut while session {} keeps its write lease on inode {}",
                 lease.holder, lease.inode
@@ -226,12 +229,12 @@ impl SourceHandler<'_> {
             }
             _ => String::new(),
         };
-        let cut_at = state.snapshots().cut_at(SnapshotId::from_raw(open));
+        let cut_at = state.cuts().snapshots().cut_at(SnapshotId::from_raw(open));
         Held {
             base,
             open,
             open_age: cut_at.map_or(Duration::ZERO, |stamp| age_of(stamp, now)),
-            is_unchanged: !state.has_changes_since(SnapshotId::from_raw(base)),
+            is_unchanged: !state.cuts().has_changes_since(SnapshotId::from_raw(base)),
             problem,
         }
     }
@@ -242,6 +245,7 @@ impl SourceHandler<'_> {
         let snapshot = Some(SnapshotId::from_raw(locate.snapshot));
         let users = group
             .state()
+            .cuts()
             .snapshots()
             .subscribers
             .iter()
@@ -273,13 +277,13 @@ impl SourceHandler<'_> {
         let has_servers = cluster
             .registry
             .iter()
-            .any(|(_, server)| server.is_up(now) && state.stores_in(&server.place.region));
+            .any(|(_, server)| server.is_up(now) && state.cells().stores_in(&server.place.region));
         for extent in &mut extents {
             // The subscriber gives up the round if it needs a released extent. A late request may name a fetched one.
             let at = messages::read_position(extent, group.cell());
             let found = at.and_then(|at| locate_pinned(cluster, ledger, state, now, id, at));
             let is_lost = |at| {
-                state.pinned_extent(id, at).is_some_and(|extent| {
+                state.cuts().pinned_extent(id, at).is_some_and(|extent| {
                     Readability::of(extent.chunk, state, &cluster.registry, ledger, now).needs_replacement()
                 })
             };
@@ -299,7 +303,7 @@ impl SourceHandler<'_> {
 }
 
 fn export(state: &MetaState, subscriber: CellId, cursor: &[u8]) -> Option<Exported> {
-    let page = state.export(subscriber, &ExportCursor::from_bytes(cursor)?, PAGE_BYTES).ok()?;
+    let page = state.cuts().export(subscriber, &ExportCursor::from_bytes(cursor)?, PAGE_BYTES).ok()?;
     let records = page.records.iter().map(|record| record.encode_to_ship().into()).collect();
     Some((records, page.next.map(|next| Bytes::copy_from_slice(next.as_bytes()))))
 }

@@ -48,8 +48,9 @@ impl Refetcher<'_> {
     ) {
         let state = group.state();
         let due = rounds.remote_reads.take_due(now, EXTENTS_MAX);
-        let current =
-            due.iter().filter(|extent| state.extent_to_refetch(extent.position()) == Some(**extent));
+        let current = due
+            .iter()
+            .filter(|extent| state.imports().extent_to_refetch(extent.position()) == Some(**extent));
         let extents: Vec<_> = current.map(|extent| lost_extent(state, extent)).collect();
         if extents.is_empty() {
             return;
@@ -100,7 +101,7 @@ impl Refetcher<'_> {
         let places = batch
             .into_iter()
             .flatten()
-            .filter_map(|chunk| Some(state.position_of(chunk, &state.chunk(chunk)?)));
+            .filter_map(|chunk| Some(state.shared_chunks().position_of(chunk, &state.chunk(chunk)?)));
         let batch = places.filter(|at| !importer.is_wanted(*at)).collect();
         let asked = siblings[search.choice(siblings.len()).0];
         // A primary may have no limit of its own.
@@ -133,6 +134,7 @@ impl Refetcher<'_> {
 
     fn is_lost(&self, state: &MetaState, at: Position, now: Duration) -> bool {
         state
+            .imports()
             .placed_chunk(at)
             .is_some_and(|(chunk, _)| self.readability(state, chunk, now).needs_replacement())
     }
@@ -146,7 +148,7 @@ impl Refetcher<'_> {
         positions
             .into_iter()
             .filter(|at| self.is_lost(state, *at, now))
-            .filter_map(|at| state.extent_to_refetch(at))
+            .filter_map(|at| state.imports().extent_to_refetch(at))
             .take(EXTENTS_MAX)
             .collect()
     }
@@ -162,7 +164,8 @@ impl Refetcher<'_> {
     ) {
         let state = group.state();
         let find = |mut lost: schema::LostExtent| {
-            let chunks = state.replacements(&read_lost_extent(&lost, group.cell())?, &lost.file_version);
+            let chunks =
+                state.imports().replacements(&read_lost_extent(&lost, group.cell())?, &lost.file_version);
             let mut readable =
                 chunks.iter().filter(|chunk| self.readability(state, chunk.0, now) == Readability::Readable);
             let source =
@@ -191,8 +194,10 @@ impl Refetcher<'_> {
     ) {
         let current = |found: schema::LostExtent| {
             let asked = read_lost_extent(&found, state.cell())?;
-            let wanted =
-                state.extent_to_refetch(asked.position()).filter(|extent| extent.tag == asked.tag)?;
+            let wanted = state
+                .imports()
+                .extent_to_refetch(asked.position())
+                .filter(|extent| extent.tag == asked.tag)?;
             Some((wanted, messages::read_extent_source(found.extent?.source?)?))
         };
         for (wanted, source) in found.extents.into_iter().take(EXTENTS_MAX).filter_map(current) {
@@ -214,7 +219,7 @@ fn lost_extent(state: &MetaState, wanted: &WantedExtent) -> schema::LostExtent {
         tag_chunk: wanted.tag.chunk.raw(),
         tag_change: wanted.tag.change,
         length: wanted.valid_length,
-        file_version: state.file_version(wanted.inode).unwrap_or_default().into(),
+        file_version: state.imports().file_version(wanted.inode).unwrap_or_default().into(),
     }
 }
 

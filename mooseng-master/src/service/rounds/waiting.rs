@@ -33,7 +33,7 @@ struct Token {
 
 impl Token {
     fn of(group: &Group, now: Duration) -> Self {
-        let newest = group.state().snapshots().snapshots.keys().next_back();
+        let newest = group.state().cuts().snapshots().snapshots.keys().next_back();
         Self {
             epoch: group.members().epoch,
             generation: group.state().role().role.generation,
@@ -134,8 +134,8 @@ pub(in crate::service) fn has_shipped(
     snapshot: u64,
 ) -> bool {
     let (base, _) = snapshots_of(group.state(), subscriber);
-    let is_reached =
-        base != 0 && (base >= snapshot || !group.state().has_changes_since(SnapshotId::from_raw(base)));
+    let is_reached = base != 0
+        && (base >= snapshot || !group.state().cuts().has_changes_since(SnapshotId::from_raw(base)));
     if !is_reached {
         send_round_message(messages, group, (subscriber, 0), Body::Prompt(pb::RoundPrompt { snapshot }));
     }
@@ -144,7 +144,7 @@ pub(in crate::service) fn has_shipped(
 
 /// Whether this cell has installed a state that its source had at `time` or later. If not, a round starts.
 fn has_caught_up(rounds: &mut Rounds, group: &Group, source: CellId, time: Duration, now: Now) -> bool {
-    let installed = group.state().source(source).and_then(|source| source.installed);
+    let installed = group.state().imports().source(source).and_then(|source| source.installed);
     if rounds.term != group.node().term() {
         return false;
     }
@@ -159,6 +159,6 @@ fn has_caught_up(rounds: &mut Rounds, group: &Group, source: CellId, time: Durat
 
 /// Returns the numbers of a subscriber's base and open snapshot.
 pub(super) fn snapshots_of(state: &MetaState, subscriber: CellId) -> (u64, u64) {
-    let logged = state.snapshots().subscriber(subscriber).unwrap_or_default();
+    let logged = state.cuts().snapshots().subscriber(subscriber).unwrap_or_default();
     (logged.base.map_or(0, SnapshotId::raw), logged.open.map_or(0, SnapshotId::raw))
 }

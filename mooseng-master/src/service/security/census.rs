@@ -64,17 +64,18 @@ impl<'a> Census<'a> {
             (certificate.enrolled_with.is_some() || certificate.role == NodeRole::Master)
                 && unmatched.contains(&(certificate.name.as_str(), certificate.role as u8))
         };
-        let mut candidates: Vec<_> = state.node_certificates().values().filter(is_candidate).collect();
+        let mut candidates: Vec<_> =
+            state.access().node_certificates().values().filter(is_candidate).collect();
         candidates.sort_by_key(|certificate| std::cmp::Reverse(certificate.issued));
         let newest = candidates
             .into_iter()
             .filter(|certificate| unmatched.remove(&(certificate.name.as_str(), certificate.role as u8)));
         connected.extend(newest.map(|certificate| certificate.node));
-        Self { cluster, root, state, now, authorities: fingerprints(state.security()), connected }
+        Self { cluster, root, state, now, authorities: fingerprints(state.access().security()), connected }
     }
 
     pub(super) fn certificates(&self) -> impl Iterator<Item = &'a NodeCertificate> + use<'a> {
-        self.state.node_certificates().values()
+        self.state.access().node_certificates().values()
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = &'a Principal> + use<'a> {
@@ -86,14 +87,14 @@ impl<'a> Census<'a> {
     }
 
     pub(super) fn validity(&self, certificate: &NodeCertificate) -> Validity {
-        let security = self.state.security();
+        let security = self.state.access().security();
         // Revoking the server key stops only enrolment.
         let is_key_revoked =
             |key: SharedKey| key != SharedKey::Server && security.revoked_keys.contains(&key);
         let is_revoked = security.revoked_nodes.contains_key(&certificate.node)
             || certificate.enrolled_with.is_some_and(is_key_revoked)
             || (certificate.export != 0
-                && self.state.export_by_id(ExportId::from_raw(certificate.export)).is_none())
+                && self.state.access().export_by_id(ExportId::from_raw(certificate.export)).is_none())
             || !self.authorities.contains(&certificate.authority);
         let third = certificate.expires.raw().saturating_sub(certificate.issued.raw()) / 3;
         match self.now.wall {
@@ -110,7 +111,8 @@ impl<'a> Census<'a> {
     /// belong to mounts that have ended.
     pub(super) fn is_needed(&self, certificate: &NodeCertificate) -> bool {
         self.validity(certificate) != Validity::Revoked
-            && (self.is_connected(&certificate.node) || !self.state.security().can_enrol(certificate))
+            && (self.is_connected(&certificate.node)
+                || !self.state.access().security().can_enrol(certificate))
     }
 
     /// Returns the nodes that are connected without a TLS handshake. Administrators reconnect for each command.

@@ -24,7 +24,7 @@ pub(super) fn policy(root: &MetaState, security: &Security, tuning: Tuning) -> O
         authorities: security.authorities.iter().map(|authority| authority.certificate.clone()).collect(),
         revoked_nodes: security.revoked_nodes.keys().map(|node| Bytes::copy_from_slice(node)).collect(),
         revoked_keys: security.revoked_keys.iter().map(|key| key_to_wire(Some(*key)).into()).collect(),
-        exports: root.exports().map(|export| pb::ExportAccess::from(&**export)).collect(),
+        exports: root.access().exports().map(|export| pb::ExportAccess::from(&**export)).collect(),
         principal_connections_max: tuning.principal_connections_max,
         record: Bytes::new(),
     })

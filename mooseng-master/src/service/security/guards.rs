@@ -18,7 +18,7 @@ pub(super) fn check(
     command: &SecurityCommand,
 ) -> Result<(), String> {
     match command {
-        SecurityCommand::SetMode(mode) if *mode == census.state.security().mode => Ok(()),
+        SecurityCommand::SetMode(mode) if *mode == census.state.access().security().mode => Ok(()),
         SecurityCommand::SetMode(TlsMode::Required) => require_tls(census, absent),
         SecurityCommand::SetMode(TlsMode::Off) => switch_off(census),
         SecurityCommand::SetKey { key, is_revoked: true } => revoke_key(census, from, *key),
@@ -45,7 +45,7 @@ fn none(nodes: impl IntoIterator<Item = String>, problem: &str, remedy: &str) ->
 }
 
 fn require_tls(census: &Census<'_>, absent: &[String]) -> Result<(), String> {
-    if census.state.security().mode == TlsMode::Off {
+    if census.state.access().security().mode == TlsMode::Off {
         return Err(
             "TLS is off, so the nodes have no certificates yet: run `mooseng tls set optional` first".into(),
         );
@@ -61,9 +61,9 @@ fn require_tls(census: &Census<'_>, absent: &[String]) -> Result<(), String> {
 }
 
 fn switch_off(census: &Census<'_>) -> Result<(), String> {
-    let exports = census.state.exports().map(|export| export.name.to_string());
+    let exports = census.state.access().exports().map(|export| export.name.to_string());
     none(exports, "these exports need TLS", "Remove them first")?;
-    let security = census.state.security();
+    let security = census.state.access().security();
     let keys = security.revoked_keys.iter().map(|key| key.name().to_owned());
     none(keys, "without TLS, nodes need these revoked shared keys", "Allow them first")?;
     let is_keyless = |certificate: &&NodeCertificate| {
@@ -79,7 +79,7 @@ fn switch_off(census: &Census<'_>) -> Result<(), String> {
 
 fn revoke_key(census: &Census<'_>, from: &Principal, key: SharedKey) -> Result<(), String> {
     let name = key.name();
-    let security = census.state.security();
+    let security = census.state.access().security();
     let uses_key = |peer: &Principal| key_from_wire(peer.credential.shared_key) == Some(key);
     match key {
         _ if security.revoked_keys.contains(&key) => Ok(()),
@@ -147,7 +147,7 @@ fn revoke_node(census: &Census<'_>, from: &Principal, node: &NodeId) -> Result<(
     if from.node_id() == Some(*node) {
         return Err("this request uses that certificate: repeat it with another credential".into());
     }
-    let Some(certificate) = census.state.node_certificates().get(node) else {
+    let Some(certificate) = census.state.access().node_certificates().get(node) else {
         return Err("no certificate of this node is known: see mooseng cert list".into());
     };
     // A master that was reinstalled under its name has a newer record.

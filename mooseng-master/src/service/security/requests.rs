@@ -37,7 +37,7 @@ pub(crate) fn dispatch(
     root.must_serve_reads(now.mono)?;
     let census = Census::new(view.cluster, root, now);
     if kind == pb::GetSecurityRequest::KIND {
-        return respond(&status::status(&census, root.state().security(), from.role == Role::Admin));
+        return respond(&status::status(&census, root.state().access().security(), from.role == Role::Admin));
     }
     if root.state().settings().is_none() {
         return Err(CallError::Unavailable { message: "the cluster is not bootstrapped yet".into() });
@@ -76,7 +76,7 @@ fn change(
     request: pb::ChangeSecurityRequest,
 ) -> Result<Action, CallError> {
     let census = Census::new(view.cluster, groups.root(), now);
-    let security = census.state.security();
+    let security = census.state.access().security();
     let command = command_for(&census, from, request.change, request.force)?;
     if !request.force {
         let absent = view.survey_cluster(groups, now.mono).missing;
@@ -104,7 +104,7 @@ fn command_for(
     change: Option<Change>,
     force: bool,
 ) -> Result<SecurityCommand, CallError> {
-    let security = census.state.security();
+    let security = census.state.access().security();
     let unknown = |what: &str| CallError::Rejected { message: format!("the request names no known {what}") };
     let set_key = |key: i32, is_revoked| {
         let key = pb::SharedKey::try_from(key).ok().and_then(convert::key_from_wire);
@@ -147,7 +147,7 @@ fn new_authority(
     force: bool,
 ) -> Result<SecurityCommand, CallError> {
     let cluster = census.cluster;
-    let security = census.state.security();
+    let security = census.state.access().security();
     let now = census.now.wall;
     if security.authorities.len() >= AUTHORITIES_MAX {
         return rejected(format!(
@@ -222,7 +222,7 @@ fn issue(census: &Census<'_>, certificate_request: pb::IssueCertificateRequest) 
         _ => return rejected("only a client's or an administrator's certificate can name an export".into()),
     }
     if certificate_request.export != 0
-        && state.export_by_id(ExportId::from_raw(certificate_request.export)).is_none()
+        && state.access().export_by_id(ExportId::from_raw(certificate_request.export)).is_none()
     {
         return rejected(format!(
             "there is no export {}: see mooseng export list",
@@ -266,10 +266,10 @@ pub(in crate::service) fn must_be_issuable(
     role: Role,
     export: u32,
 ) -> Result<(), CallError> {
-    if state.security().revoked_nodes.contains_key(node) {
+    if state.access().security().revoked_nodes.contains_key(node) {
         return rejected(format!("node {} is revoked: use a new key pair", convert::shown(node)));
     }
-    match state.node_certificates().get(node) {
+    match state.access().node_certificates().get(node) {
         Some(known) if (known.role, known.export) != (convert::node_role(role), export) => {
             rejected(format!("this key pair belongs to {}: use a new one", holder(known)))
         }
@@ -284,7 +284,7 @@ fn revoke(
 ) -> Result<Action, CallError> {
     let node = id16(&request.node, "node")?;
     let command = SecurityCommand::RevokeNode(node);
-    let revoked = &census.state.security().revoked_nodes;
+    let revoked = &census.state.access().security().revoked_nodes;
     if revoked.contains_key(&node) {
         return respond(&status::revoked(census, &node));
     }
@@ -344,6 +344,7 @@ pub(crate) fn describe(state: &MetaState, command: &SecurityCommand) -> Option<(
         SecurityCommand::RecordNodes(nodes) => {
             let node = nodes.first()?;
             let export = state
+                .access()
                 .export_by_id(ExportId::from_raw(node.export))
                 .map(|export| format!(" for export {}", export.name));
             (
@@ -353,6 +354,7 @@ pub(crate) fn describe(state: &MetaState, command: &SecurityCommand) -> Option<(
         }
         SecurityCommand::RevokeNode(node) => {
             let who = state
+                .access()
                 .node_certificates()
                 .get(node)
                 .map_or_else(|| format!("node {}", convert::shown(node)), holder);

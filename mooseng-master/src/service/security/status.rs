@@ -27,7 +27,7 @@ const PAGE_MAX: usize = 500;
 pub(crate) fn reply(cluster: &Cluster, root: &Group, now: Now, wanted: SecurityReply) -> Vec<u8> {
     let census = Census::new(cluster, root, now);
     match wanted {
-        SecurityReply::Status => status(&census, root.state().security(), true).encode_to_vec(),
+        SecurityReply::Status => status(&census, root.state().access().security(), true).encode_to_vec(),
         SecurityReply::Revoked(node) => revoked(&census, &node).encode_to_vec(),
         SecurityReply::Issued(chain, row) => {
             let status = Some(certificate(&census, &row));
@@ -77,7 +77,7 @@ pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -
 pub(crate) fn summary(cluster: &Cluster, root: &Group, now: Now) -> Option<pb::SecuritySummary> {
     root.state().policy_version()?;
     let census = Census::new(cluster, root, now);
-    let security = root.state().security();
+    let security = root.state().access().security();
     let needed = needed(&census);
     let those = |validity| {
         let census = &census;
@@ -114,7 +114,7 @@ fn certificate(census: &Census<'_>, node_certificate: &NodeCertificate) -> pb::C
 
 /// Returns the state of a node once it is revoked. It need not have a record.
 pub(super) fn revoked(census: &Census<'_>, node: &NodeId) -> pb::CertificateStatus {
-    let known = census.state.node_certificates().get(node).map(|record| certificate(census, record));
+    let known = census.state.access().node_certificates().get(node).map(|record| certificate(census, record));
     let node = Bytes::copy_from_slice(node);
     let state = Validity::Revoked.name().into();
     pb::CertificateStatus { node, state, ..known.unwrap_or_default() }
@@ -127,8 +127,8 @@ pub(super) fn list(census: &Census<'_>, after: &[u8]) -> Result<pb::ListCertific
         Err(_) if after.is_empty() => Unbounded,
         Err(_) => return rejected("`after` must be the `next` of the previous page".into()),
     };
-    let records = census.state.node_certificates();
-    let revocations = &census.state.security().revoked_nodes;
+    let records = census.state.access().node_certificates();
+    let revocations = &census.state.access().security().revoked_nodes;
     let mut nodes: Vec<&NodeId> =
         records.range((from, Unbounded)).map(|record| record.0).take(PAGE_MAX + 1).collect();
     nodes.extend(

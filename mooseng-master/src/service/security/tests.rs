@@ -296,7 +296,12 @@ fn session_ends_with_its_certificate_and_only_lapses_with_the_client_key() {
     leader.change_security(&admin(), Change::RevokeKey(pb::SharedKey::Client.into())).unwrap();
     let sessions = |leader: &Leader| -> Vec<(u8, bool)> {
         let state = leader.core.state();
-        state.sessions().iter().map(|it| (it.client[0], state.session_is_active(it.session))).collect()
+        state
+            .session_table()
+            .sessions()
+            .iter()
+            .map(|it| (it.client[0], state.session_table().session_is_active(it.session)))
+            .collect()
     };
     leader.pass(2 * SECOND);
     assert_eq!(sessions(&leader), [(1, true), (2, true), (3, true)], "read leases may still be valid");

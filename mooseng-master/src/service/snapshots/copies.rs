@@ -54,20 +54,23 @@ fn clone_server(state: &MetaState, chunk: ChunkId) -> Option<ServerId> {
 fn view(registry: &Registry, state: &MetaState, purpose: Purpose, at: ExtentId, now: Now) -> CopyView {
     let (pending, is_of_use) = match purpose {
         Purpose::Clone => {
-            let pending = state.pending_clone(at).map(|clone| clone.chunk);
+            let pending = state.cuts().pending_clone(at).map(|clone| clone.chunk);
             (
                 pending.filter(|chunk| clone_server(state, *chunk).is_some()),
-                state.extent_to_clone(at).is_some(),
+                state.cuts().extent_to_clone(at).is_some(),
             )
         }
-        Purpose::Private => match state.pending_copy(at) {
+        Purpose::Private => match state.shared_chunks().pending_copy(at) {
             Some((copy, is_current)) => (Some(copy.chunk), is_current),
             None => {
-                let blocks_writers = state.needs_copy(at) && state.idle_patch(at).is_some();
-                (None, blocks_writers || state.is_worth_merging(at, now.wall))
+                let blocks_writers =
+                    state.shared_chunks().needs_copy(at) && state.shared_chunks().idle_patch(at).is_some();
+                (None, blocks_writers || state.shared_chunks().is_worth_merging(at, now.wall))
             }
         },
-        Purpose::StandIn => (state.pending_stand_in(at), state.stand_in_source(at).is_some()),
+        Purpose::StandIn => {
+            (state.shared_chunks().pending_stand_in(at), state.shared_chunks().stand_in_source(at).is_some())
+        }
     };
     match pending {
         Some(chunk) if is_of_use => CopyView::Pending(chunk, awaited(registry, state, chunk, now.mono)),
@@ -87,19 +90,21 @@ fn source(
 ) -> Option<(ExtentSource, CloneScope)> {
     let (chunk, row, ranges) = match purpose {
         Purpose::Clone => {
-            let stack = state.pinned_stack(None, at, &state.extent_to_clone(at)?)?;
+            let stack = state.cuts().pinned_stack(None, at, &state.cuts().extent_to_clone(at)?)?;
             return Some((registry.stack_source(stack, now)?, CloneScope::Whole));
         }
-        Purpose::StandIn => state.stand_in_source(at)?,
-        Purpose::Private => match (state.pending_copy(at)?.0.merges, state.idle_patch(at)?) {
-            (true, (patch, row)) => (patch, row, None),
-            (false, (patch, row)) if state.format_version() >= FormatVersion::INTEGRITY => {
-                let ranges = state.merged_ranges(&row);
-                (patch, row, ranges)
+        Purpose::StandIn => state.shared_chunks().stand_in_source(at)?,
+        Purpose::Private => {
+            match (state.shared_chunks().pending_copy(at)?.0.merges, state.shared_chunks().idle_patch(at)?) {
+                (true, (patch, row)) => (patch, row, None),
+                (false, (patch, row)) if state.format_version() >= FormatVersion::INTEGRITY => {
+                    let ranges = state.shared_chunks().merged_ranges(&row);
+                    (patch, row, ranges)
+                }
+                // Earlier chunkservers know no ranges, and copy the single patch as it is.
+                (false, (patch, row)) => (patch, ChunkRow { below: None, ..row }, None),
             }
-            // Earlier chunkservers know no ranges, and copy the single patch as it is.
-            (false, (patch, row)) => (patch, ChunkRow { below: None, ..row }, None),
-        },
+        }
     };
     Some((registry.extent_source(state, chunk, &row, now)?, CloneScope::of(ranges)))
 }
@@ -108,22 +113,22 @@ impl SnapshotHandler<'_> {
     /// Finds the copies that no parked writer and no snapshot leads to.
     pub(super) fn find_copies(&mut self, state: &MetaState, now: Now) {
         let copier = &mut self.work.copier;
-        for at in state.pending_copies(COPIES_MAX) {
+        for at in state.shared_chunks().pending_copies(COPIES_MAX) {
             if !copier.has(Purpose::Private, at) {
                 copier.want(Purpose::Private, at, now.mono);
             }
         }
-        for at in state.pending_stand_ins() {
+        for at in state.shared_chunks().pending_stand_ins() {
             if !copier.has(Purpose::StandIn, at) {
                 copier.want(Purpose::StandIn, at, now.mono);
             }
         }
-        for at in state.merge_candidates(self.work.merged_to.take(), EXAMINED_MAX) {
+        for at in state.shared_chunks().merge_candidates(self.work.merged_to.take(), EXAMINED_MAX) {
             self.work.merged_to = Some(at);
             if copier.count(Purpose::Private) >= MERGES_MAX {
                 break;
             }
-            if state.is_worth_merging(at, now.wall) {
+            if state.shared_chunks().is_worth_merging(at, now.wall) {
                 copier.want(Purpose::Private, at, now.mono);
             }
         }
@@ -136,7 +141,7 @@ impl SnapshotHandler<'_> {
         let parked = self.parked.requests.iter().filter(|request| request.lease.holder == NO_SESSION);
         for at in parked
             .map(|request| (request.lease.inode, request.lease.index))
-            .filter(|at| state.needs_copy(*at))
+            .filter(|at| state.shared_chunks().needs_copy(*at))
         {
             copier.want(Purpose::Private, at, now.mono);
         }
@@ -148,14 +153,14 @@ impl SnapshotHandler<'_> {
     pub(super) fn poll_clones(&mut self, group: &mut Group, now: Now) {
         let state = group.state();
         let work = &mut *self.work;
-        if state.snapshots().open().next().is_some() {
+        if state.cuts().snapshots().open().next().is_some() {
             // A holder that retries an unreadable chunk gains nothing from the end of the round. Each retry postpones
             // the verdict on the copies, so it waits for that too.
             let is_futile = |command: &Command| {
                 let Command::Content(ContentCommand::GrantWrite { inode, index, .. }) = *command else {
                     return false;
                 };
-                state.placed_chunk((inode, index)).is_some_and(|(chunk, row)| {
+                state.imports().placed_chunk((inode, index)).is_some_and(|(chunk, row)| {
                     row.lease.is_some()
                         && (self.ledger.awaits_report(chunk, now.mono)
                             || Readability::of(chunk, state, &self.cluster.registry, self.ledger, now.mono)
@@ -180,7 +185,7 @@ impl SnapshotHandler<'_> {
             if let Err(why) = self.take_step(group, now, purpose, at, step) {
                 let reason =
                     format!("a writer of {} could not wait for a chunk to be preserved: {why}", at.0);
-                for snapshot in group.state().snapshots_pinning(at) {
+                for snapshot in group.state().cuts().snapshots_pinning(at) {
                     self.abandon_snapshot(group, snapshot, &reason);
                 }
             }
@@ -244,7 +249,7 @@ impl SnapshotHandler<'_> {
         failed: &[ServerId],
         now: Duration,
     ) -> Option<ServerId> {
-        let chunk = state.extent_to_clone(extent)?.chunk;
+        let chunk = state.cuts().extent_to_clone(extent)?.chunk;
         let layout = state.chunk(chunk)?.layout;
         let candidates = self
             .cluster
@@ -274,12 +279,12 @@ impl SnapshotHandler<'_> {
         // A restore cannot follow any other copy than a merge, so only a writer may cause one.
         let has_writer =
             self.parked.requests.iter().any(|request| (request.lease.inode, request.lease.index) == at);
-        let begin = match (state.is_worth_merging(at, wall), has_writer) {
+        let begin = match (state.shared_chunks().is_worth_merging(at, wall), has_writer) {
             (true, _) => TreeCommand::BeginMerge,
             (false, true) => TreeCommand::BeginCopy,
             (false, false) => return,
         };
-        let urgency = if state.needs_copy(at) { Urgency::Awaited } else { Urgency::Optional };
+        let urgency = if state.shared_chunks().needs_copy(at) { Urgency::Awaited } else { Urgency::Optional };
         if let Some(servers) = self.copy_targets(state, now, at, failed, urgency) {
             propose(group, begin(at, servers));
         }
@@ -324,7 +329,7 @@ impl SnapshotHandler<'_> {
                 version: state.chunk(chunk)?.granted,
                 source,
                 scope: scope.clone(),
-                awaited: purpose != Purpose::Private || state.needs_copy(at),
+                awaited: purpose != Purpose::Private || state.shared_chunks().needs_copy(at),
                 import_rate: None,
                 is_remote: false,
                 base: None,

@@ -47,7 +47,7 @@ fn delegated_in_job(
     job: &NewJob,
     delegated: impl Iterator<Item = InodeId>,
 ) -> Vec<InodeId> {
-    let mut is_within = state.job_root(job).map(|root| state.within(root));
+    let mut is_within = state.trees().job_root(job).map(|root| state.trees().within(root));
     let is_concerned = |inode: &InodeId| {
         *inode == job.directory
             || Some(*inode) == job.task.source()
@@ -89,7 +89,7 @@ impl SnapshotHandler<'_> {
 
         // The jobs take turns by token, so that a long one does not starve the others.
         let (earlier, later): (Vec<&Job>, _) =
-            state.running_jobs().values().partition(|job| job.wanted.token <= work.last_token);
+            state.trees().running_jobs().values().partition(|job| job.wanted.token <= work.last_token);
         let mut in_turn = later.into_iter().chain(earlier);
         let Some(job) = in_turn.find(|job| work.is_ready(state, self.leases, &job.wanted, now)) else {
             return;
@@ -98,7 +98,7 @@ impl SnapshotHandler<'_> {
         let token = job.wanted.token;
         work.last_token = token;
         work.busy_until = now + REPEAT_AFTER;
-        work.quota_generation = state.quota_summary().generation;
+        work.quota_generation = state.accounts().quota_summary().generation;
         let command = if group.storage().refuses_growth() && job.is_growing() {
             TreeCommand::StopJob(token, Some(FsError::NoSpace))
         } else {
@@ -120,7 +120,7 @@ impl SnapshotHandler<'_> {
         if token == work.last_token {
             work.busy_until = now;
         }
-        let Some(job) = state.job(token) else { return };
+        let Some(job) = state.trees().job(token) else { return };
         if job.outcome().is_some() {
             work.running.remove(&token);
             work.unseen.retain(|_, waits| !self.leases.is_satisfied(waits, now));
@@ -130,13 +130,15 @@ impl SnapshotHandler<'_> {
         }
 
         // Clients are told of new quotas, and asked for the credit that the job lacks.
-        let has_set_quotas = state.quota_summary().generation != work.quota_generation;
+        let has_set_quotas = state.accounts().quota_summary().generation != work.quota_generation;
         let Some(notice) = quota_notice(state, job.short_of) else { return };
         if has_set_quotas {
             self.recaller.out.announce(state.cell(), &notice);
         } else if let Some(account) = job.short_of {
-            let holders =
-                state.credit_holders(account).filter_map(|(session, _)| self.recaller.sessions.conn(session));
+            let holders = state
+                .accounts()
+                .credit_holders(account)
+                .filter_map(|(session, _)| self.recaller.sessions.conn(session));
             for conn in holders.collect::<Vec<_>>() {
                 self.recaller.out.push(conn, &notice);
             }

@@ -18,10 +18,10 @@ pub(crate) fn locate_pinned(
     snapshot: SnapshotId,
     extent: ExtentId,
 ) -> Option<Option<ExtentSource>> {
-    let pinned = state.pinned_extent(snapshot, extent)?;
+    let pinned = state.cuts().pinned_extent(snapshot, extent)?;
     let is_readable =
         Readability::of(pinned.chunk, state, &cluster.registry, ledger, now) == Readability::Readable;
-    let stack = if is_readable { state.pinned_stack(Some(snapshot), extent, &pinned) } else { None };
+    let stack = if is_readable { state.cuts().pinned_stack(Some(snapshot), extent, &pinned) } else { None };
     let source = stack.and_then(|stack| cluster.registry.stack_source(stack, now));
     let is_lost = source.is_none() && !cluster.is_young(now) && state.chunk(pinned.chunk)?.is_detached();
     (!is_lost).then_some(source)

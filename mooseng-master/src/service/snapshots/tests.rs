@@ -116,7 +116,7 @@ impl Fixture {
     }
 
     fn open(&self) -> Option<SnapshotId> {
-        self.leader.core.state().snapshots().open().next()
+        self.leader.core.state().cuts().snapshots().open().next()
     }
 
     fn extent(&self) -> ExtentId {
@@ -139,7 +139,13 @@ impl Fixture {
         let core = &self.leader.core;
         let abandonment = &core.service.cells.get(CellId::ROOT).unwrap().snapshots.abandonments[&MIRROR];
         assert!(abandonment.count == 1 && abandonment.reason.contains(reason), "{abandonment:?}");
-        assert!(core.state().chunks(ChunkId::from_raw(0), 9).iter().all(|(_, row)| !row.is_detached()));
+        assert!(
+            core.state()
+                .chunk_table()
+                .chunks(ChunkId::from_raw(0), 9)
+                .iter()
+                .all(|(_, row)| !row.is_detached())
+        );
         assert_eq!((self.open(), check(core.state())), (None, Vec::new()));
     }
 
@@ -208,7 +214,7 @@ fn writer_without_its_server_stops_neither_cut_nor_round() {
     it.leader.core.closed(it.leader.now, ConnId::Framed(101));
     assert_eq!(it.leader.send(1, 7, &grant(1, 4, it.inode)), []);
     it.leader.pass(HOLD / 2);
-    assert_eq!((it.open(), it.leader.core.state().cut_blockers(9).len()), (Some(snapshot), 1));
+    assert_eq!((it.open(), it.leader.core.state().cuts().cut_blockers(9).len()), (Some(snapshot), 1));
 }
 
 #[test]

@@ -28,7 +28,7 @@ const STARTED_MAX: usize = 16;
 pub(in crate::service) fn may_remove(state: &MetaState, command: &Command) -> bool {
     let Command::Cluster(ClusterCommand::Tree(command)) = command else { return false };
     match **command {
-        TreeCommand::AdvanceJob(token) => !state.running_jobs().contains_key(&token),
+        TreeCommand::AdvanceJob(token) => !state.trees().running_jobs().contains_key(&token),
         _ => matches!(**command, TreeCommand::Create(_) | TreeCommand::Remove(_)),
     }
 }
@@ -58,7 +58,7 @@ impl SnapshotWork {
         waits: &Waits,
         now: Duration,
     ) {
-        let Some(&newest) = state.tree_snapshots().keys().next_back() else { return };
+        let Some(&newest) = state.trees().tree_snapshots().keys().next_back() else { return };
         self.unseen.retain(|_, earlier| !leases.is_satisfied(earlier, now));
         self.unseen.insert(newest, waits.clone());
     }
@@ -132,7 +132,7 @@ impl SnapshotHandler<'_> {
     fn request_scheduled(&mut self, state: &MetaState, now: Now) {
         let cuts = &mut self.parked.tree_cuts;
         let mut started = 0;
-        for (&root, schedule) in state.snapshot_schedules() {
+        for (&root, schedule) in state.trees().snapshot_schedules() {
             if !schedule.is_due(now.wall) {
                 continue;
             }
@@ -150,7 +150,7 @@ impl SnapshotHandler<'_> {
             let Ok(name) = FileName::parse(dated_name("auto-", now.wall).as_bytes()) else { continue };
             let path = schedule.path.clone().into();
             let new = NewSnapshot { root, path, name, origin: Origin::Scheduled, token: 0 };
-            if started < STARTED_MAX && state.check_snapshot(&new).is_ok() {
+            if started < STARTED_MAX && state.trees().check_snapshot(&new).is_ok() {
                 started += 1;
                 cuts.request(new, now.mono);
             }

@@ -58,7 +58,8 @@ impl SnapshotHandler<'_> {
         if state.format_version() < FormatVersion::INTEGRITY {
             return;
         }
-        let due = self.work.voider.poll(now.mono, unix_seconds(now), || state.has_shared_chunks());
+        let due =
+            self.work.voider.poll(now.mono, unix_seconds(now), || state.shared_chunks().has_shared_chunks());
         let Some(since_unix_s) = due else { return };
         for conn in self.cluster.registry.iter().filter_map(|(_, server)| server.conn) {
             self.recaller.out.push(conn, &command(state, since_unix_s, Vec::new()));

@@ -141,7 +141,7 @@ fn unsatisfiable_class_needs_force() {
         pb::PutClassRequest { class: class("gold", "A,C"), dry_run: true, ..Default::default() };
     let status = put(&mut leader, &request).unwrap();
     assert_eq!((status.fits[0].is_met, status.fits[0].placed, status.fits[0].substituted), (false, 1, 1));
-    assert_eq!(leader.core.state().classes().len(), 7, "a dry run makes nothing");
+    assert_eq!(leader.core.state().goals().classes().len(), 7, "a dry run makes nothing");
     request = pb::PutClassRequest { force: true, dry_run: false, ..request };
     assert_eq!(put(&mut leader, &request).unwrap().id, 7);
     for (keep, said) in

@@ -322,7 +322,7 @@ fn text_lengths_are_checked() {
         &pb::TransferLeaderRequest { master: text(HUGE), ..Default::default() },
         Expected::Rejected,
     );
-    let sessions = t.leader.core.state().sessions();
+    let sessions = t.leader.core.state().session_table().sessions();
     assert!(sessions.iter().all(|row| row.name.len() <= 200), "{sessions:?}");
 }
 

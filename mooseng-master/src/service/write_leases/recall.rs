@@ -32,7 +32,7 @@ impl Recaller<'_> {
     /// Asks the holders of leases on this chunk of the file, and on those after it, to give them back.
     pub(crate) fn recall(&mut self, state: &MetaState, inode: InodeId, from: ChunkIndex, now: Duration) {
         let mut has_new = false;
-        for (index, _, row) in state.locate(inode, from, AT_ONCE_MAX).unwrap_or_default() {
+        for (index, _, row) in state.chunk_table().locate(inode, from, AT_ONCE_MAX).unwrap_or_default() {
             if let Some(holder) = row.lease {
                 has_new |= self.recalls.request_or_revoke(Recalled::Chunk { inode, index }, holder, now);
             }

@@ -70,7 +70,7 @@ impl<'a, 'b> RoundView<'a, 'b> {
         Some(Needs {
             goals: demand.while_written(),
             strictness: demand.strictness,
-            is_small: is_small(self.round.state().copy_length(&row)),
+            is_small: is_small(self.round.state().chunk_table().copy_length(&row)),
             has_one: has_one.map(|(server, _)| *server).collect(),
             staying: view.listed.iter().filter(good).filter(stays).map(|(server, _)| *server).collect(),
             leaving: view.moves.leaving.clone(),
@@ -144,7 +144,7 @@ impl<'a, 'b> RoundView<'a, 'b> {
     ) -> Option<ServerId> {
         let Needs { goals, staying, leaving, .. } = needs;
         let registry = &*self.round.registry;
-        let home = self.round.state().home_region();
+        let home = self.round.state().cells().home_region();
         if leaving.is_empty()
             || needs.only_matching
             || !is_best_possible(goals, staying, leaving, registry, home)
@@ -238,11 +238,14 @@ impl ClusterView for RoundView<'_, '_> {
         match inspector.chunk_state_of(chunk, row, None) {
             ChunkState::Known { row, view, shards } => {
                 let (_, step) = next_step(self.round, chunk, &view, shards.as_deref()).1?;
-                Some((step, self.round.state().copy_length(&row)))
+                Some((step, self.round.state().chunk_table().copy_length(&row)))
             }
             ChunkState::Encoded { row, view, code } => {
                 let (_, step) = assess_shards(&view, code).1?;
-                Some((regions::permitted(self.round, chunk, step)?, self.round.state().copy_length(&row)))
+                Some((
+                    regions::permitted(self.round, chunk, step)?,
+                    self.round.state().chunk_table().copy_length(&row),
+                ))
             }
             ChunkState::Unknown(copies) => Some((Step::Quarantine { copies }, 0)),
             ChunkState::Nothing => None,

@@ -90,10 +90,14 @@ impl Examiner<'_, '_> {
     /// After a restore, news of a successor concern its patch, and news of a patch concern the chunk underneath it.
     fn mark_relatives(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) {
         let state = self.round.state();
-        if !state.was_restored() {
+        if !state.timelines().was_restored() {
             return;
         }
-        let patch = if row.is_none_or(ChunkRow::is_detached) { state.predecessor(chunk) } else { None };
+        let patch = if row.is_none_or(ChunkRow::is_detached) {
+            state.shared_chunks().predecessor(chunk)
+        } else {
+            None
+        };
         let base = row.and_then(|row| Some(row.below.as_ref()?.chunk));
         if let Some(relative) = patch.or(base.filter(|base| self.round.ledger.sought.contains(*base))) {
             self.round.ledger.mark(relative, self.round.now);

@@ -50,7 +50,7 @@ pub(super) fn source(
 /// Returns the patch over an erasure-coded chunk.
 fn patch(round: &Round<'_>, chunk: ChunkId) -> Option<Patch> {
     let shards = round.state().chunk(chunk)?;
-    let (patch, row) = round.state().patch_over(chunk, &shards)?;
+    let (patch, row) = round.state().chunk_table().patch_over(chunk, &shards)?;
     let servers = round.registry.addresses(patch, row.layout.copies().ok()?, round.now);
     Some(Patch {
         chunk: patch,

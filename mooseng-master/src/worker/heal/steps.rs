@@ -35,7 +35,7 @@ pub(super) fn next_step(
 }
 
 fn is_open_tail(round: &Round<'_>, chunk: ChunkId) -> bool {
-    let tails = round.state().tails();
+    let tails = round.state().session_table().tails();
     if tails.is_empty() {
         return false;
     }

@@ -50,7 +50,7 @@ impl Examiner<'_, '_> {
         let ledger = &*self.round.ledger;
         match sweep.scope {
             Scope::All | Scope::Ageing => {
-                let rows = self.round.state().chunks(from, limit);
+                let rows = self.round.state().chunk_table().chunks(from, limit);
                 batch.add(rows.into_iter().map(|(chunk, row)| (chunk, Some(row))));
                 if sweep.scope == Scope::All {
                     self.add_reported(&mut batch, None);
@@ -59,7 +59,7 @@ impl Examiner<'_, '_> {
             Scope::Server(server) => {
                 // The server-to-chunk index supplies the copies that a server should have but has not reported.
                 let after = batch.after().and_then(|chunk| ReplicaId::new(chunk, ReplicaId::INDEX_MAX));
-                match self.round.state().replicas_on(server, after, limit) {
+                match self.round.state().chunk_table().replicas_on(server, after, limit) {
                     Some(held) => batch.add_ids(held.into_iter().map(ReplicaId::chunk)),
                     // Without the index, only the chunk rows show what the server should have.
                     None if after.is_none() => self.round.ledger.sweep_rows(),
@@ -91,7 +91,7 @@ impl Examiner<'_, '_> {
         let files = chunks.iter().filter_map(|(_, row)| {
             Some(row.as_ref().filter(|row| !row.is_detached() && !row.is_shared())?.inode)
         });
-        let goal = self.goal.clone().or_else(|| self.round.state().common_goal_of(&files.collect()));
+        let goal = self.goal.clone().or_else(|| self.round.state().goals().common_goal_of(&files.collect()));
         let mut examiner = Examiner { round: self.round, jobs: self.jobs, runs: self.runs, goal };
         for (chunk, row) in chunks {
             examiner.examine(chunk, row);
@@ -123,7 +123,7 @@ impl Examiner<'_, '_> {
         while left > 0
             && let Some((file, from)) = self.round.ledger.sweeps.files.pop_front()
         {
-            let chunks = self.round.state().indexed_chunks_of((file, from), left);
+            let chunks = self.round.state().shared_chunks().indexed_chunks_of((file, from), left);
             let mut last = from;
             for (index, chunk) in &chunks {
                 let row = self.round.state().chunk(*chunk);

@@ -201,6 +201,9 @@ fn length_of_an_open_tail_is_recovered_from_an_adopted_disk() {
         vec![pb::MeasuredTail { chunk, opened: question.opened, version, length: 9500, in_doubt: true }];
     site.leader.call(103, &pb::ChunkReportRequest { server: 3, tails, ..Default::default() }).unwrap();
     pass_with(&mut site.leader, &[3], Duration::from_secs(2));
-    assert_eq!(site.leader.core.state().attributes(InodeId::from_raw(site.inode)).unwrap().size, 9500);
+    assert_eq!(
+        site.leader.core.state().namespace().attributes(InodeId::from_raw(site.inode)).unwrap().size,
+        9500
+    );
     assert!(site.verify_on_third(version));
 }

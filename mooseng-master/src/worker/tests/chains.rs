@@ -201,8 +201,12 @@ impl Writer {
     }
 
     fn is_in_trash(&self, inode: InodeId) -> bool {
-        let all =
-            self.leader.core.state().trash_ending_by(mooseng_types::TimeNs::from_raw(i64::MAX), usize::MAX);
+        let all = self
+            .leader
+            .core
+            .state()
+            .namespace()
+            .trash_ending_by(mooseng_types::TimeNs::from_raw(i64::MAX), usize::MAX);
         all.contains(&inode)
     }
 
@@ -378,7 +382,9 @@ fn trash_gives_way_only_to_a_writer_that_can_use_its_space() {
         let unlink =
             pb::UnlinkRequest { meta: writer.meta(), parent: 1, name: "f".into(), ..Default::default() };
         writer.leader.call(1, &unlink).unwrap();
-        let is_kept = |writer: &Writer| writer.leader.core.state().attributes(InodeId::from_raw(old)).is_ok();
+        let is_kept = |writer: &Writer| {
+            writer.leader.core.state().namespace().attributes(InodeId::from_raw(old)).is_ok()
+        };
         (0..4).for_each(|_| writer.stay_small());
         assert!(is_kept(&writer), "no writer needs its space");
         let outcome = writer.ask(pb::GrantWriteRequest::default()).and_then(|_| writer.finds_full());

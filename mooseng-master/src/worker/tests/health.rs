@@ -154,7 +154,8 @@ fn session_of_a_dead_gateway_ends_within_an_hour() {
     for _ in 0..120 {
         leader.pass(30 * SECOND);
     }
-    let names: Vec<_> = leader.core.state().sessions().into_iter().map(|row| row.name).collect();
+    let names: Vec<_> =
+        leader.core.state().session_table().sessions().into_iter().map(|row| row.name).collect();
     assert_eq!(names, ["host:/mnt"]);
 }
 
@@ -177,7 +178,7 @@ fn nothing_is_recorded_below_the_format_version() {
     leader.serve_chunks(1);
     leader.call(99, &pb::SetTopologyRequest::default()).unwrap();
     pass_with(&mut leader, &[1], SECOND);
-    assert_eq!(leader.core.state().last_event(), 0);
+    assert_eq!(leader.core.state().event_log().last_event(), 0);
     assert!(leader.call(99, &pb::ListEventsRequest::default()).unwrap_err().to_string().contains("upgrade"));
 }
 

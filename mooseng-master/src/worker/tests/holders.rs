@@ -287,7 +287,7 @@ fn snapshot_keeps_its_class_until_it_is_removed() {
         it.leader.call(9, &create).ok();
         it.leader.pass(Duration::from_millis(200));
     }
-    let number = *it.leader.core.state().tree_snapshots().keys().next().unwrap();
+    let number = *it.leader.core.state().trees().tree_snapshots().keys().next().unwrap();
     it.set_goal(&[it.file], "1");
     assert_eq!(it.settle().len(), 3);
     it.leader.call(9, &pb::RemoveSnapshotRequest { number }).unwrap();

@@ -34,7 +34,7 @@ fn file_that_a_pass_has_skipped_is_reaped_once_it_is_closed() {
         };
         leader.call(1, &list).unwrap();
         leader.pass(Duration::from_secs(2));
-        leader.core.state().orphans(usize::MAX)
+        leader.core.state().namespace().orphans(usize::MAX)
     };
     assert_eq!(orphans_with_open(vec![inodes[0]], 3 * FILES), [InodeId::from_raw(inodes[0])]);
     assert_eq!(orphans_with_open(Vec::new(), 4 * FILES), []);

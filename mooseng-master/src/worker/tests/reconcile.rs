@@ -214,7 +214,8 @@ fn reconciliation_ends_only_once_the_holes_are_confirmed() {
         leader.call(100 + server, &report).unwrap();
         pass(&mut leader, Duration::from_secs(4));
         let state = leader.core.state();
-        let allocated = state.attributes(mooseng_types::InodeId::from_raw(inode)).unwrap().allocated();
+        let allocated =
+            state.namespace().attributes(mooseng_types::InodeId::from_raw(inode)).unwrap().allocated();
         (state.chunk(ChunkId::from_raw(chunk)).unwrap().differs, allocated)
     };
     assert_eq!(answer(command.version - 1), (true, Some(1 << 16)), "the writer may have written since");

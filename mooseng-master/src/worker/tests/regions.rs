@@ -88,7 +88,14 @@ impl Sites {
             regions.sort_unstable();
             regions.into_iter().collect()
         };
-        self.leader.core.state().chunks(ChunkId::from_raw(0), 99).into_iter().map(of_row).collect()
+        self.leader
+            .core
+            .state()
+            .chunk_table()
+            .chunks(ChunkId::from_raw(0), 99)
+            .into_iter()
+            .map(of_row)
+            .collect()
     }
 
     fn pass(&mut self, seconds: u64) {

@@ -65,7 +65,7 @@ fn restored_masters_delete_nothing_until_confirmed() {
 
     let copies = [(old.chunk, 5), (open.chunk, 1), (later.chunk, 1)];
     connect(&mut leader, &marks(&mut lost), &copies);
-    assert!(leader.core.state().sessions().is_empty());
+    assert!(leader.core.state().session_table().sessions().is_empty());
     assert!(grant(&mut leader, 4, inode, 2).chunk > later.chunk);
     let (own, mut leader) = (marks(&mut leader), restart(leader));
     connect(&mut leader, &own, &copies);
@@ -88,7 +88,7 @@ fn late_servers_prove_a_restore_and_spare_new_sessions() {
     let session = leader.open(3);
     assert!(session > lost.open(2));
     connect(&mut leader, &marks(&mut lost), &[(old.chunk, rewritten.version)]);
-    assert!(leader.core.state().timeline().holds_deletions);
+    assert!(leader.core.state().timelines().timeline().holds_deletions);
     assert_eq!(leader.open(3), session);
     assert!(grant(&mut leader, 3, inode, 0).version > rewritten.version);
 }
@@ -103,9 +103,9 @@ fn restart_is_no_restore() {
         leader.pass(servers_late_s * SECOND);
         connect(&mut leader, &last, &[(old.chunk, 1)]);
         connect(&mut leader, &first, &[(old.chunk, 1)]);
-        assert!(!leader.core.state().timeline().holds_deletions);
+        assert!(!leader.core.state().timelines().timeline().holds_deletions);
     }
-    assert_eq!(leader.core.state().timeline().number, 3);
+    assert_eq!(leader.core.state().timelines().timeline().number, 3);
 }
 
 fn report_version(leader: &mut Leader, server: u32, chunk: u64, version: u32) {
@@ -160,7 +160,7 @@ fn late_copy_of_a_lost_history_becomes_stale() {
         }
         leader.pass(4 * SECOND);
         connect(&mut leader, &marks(&mut lost), &[]);
-        assert!(leader.core.state().timeline().holds_deletions);
+        assert!(leader.core.state().timelines().timeline().holds_deletions);
         report_version(&mut leader, 1, old.chunk, 2);
         report_version(&mut leader, 2, old.chunk, late_version);
         if is_confirmed {

@@ -163,7 +163,7 @@ fn nodes_that_cannot_connect_to_a_congested_master_are_not_lost() {
         }
         [
             !orders(&mut cluster.leader).is_empty(),
-            !cluster.leader.core.state().session_is_active(session),
+            !cluster.leader.core.state().session_table().session_is_active(session),
             cluster.leader.events("server").iter().any(|message| message.ends_with("is down")),
             cluster.leader.health().iter().any(|it| it.id == "CHUNKS_ENDANGERED"),
             cluster.leader.health().iter().any(|it| it.id == "SERVER_DOWN"),

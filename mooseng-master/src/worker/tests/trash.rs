@@ -77,7 +77,7 @@ fn pass_with_disks(leader: &mut Leader, disks: &[pb::DiskStatus], time: Duration
 }
 
 fn are_there(leader: &Leader, files: [InodeId; 2]) -> [bool; 2] {
-    files.map(|file| leader.core.state().attributes(file).is_ok())
+    files.map(|file| leader.core.state().namespace().attributes(file).is_ok())
 }
 
 #[test]

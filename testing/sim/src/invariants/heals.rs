@@ -37,7 +37,7 @@ fn counted(row: &ChunkRow) -> &[ServerId] {
 
 /// Whether each of a server's chunks is also available elsewhere, intact and equally new.
 pub(crate) fn is_expendable(state: &MetaState, on_disk: &CopiesOnDisk, server: ServerId) -> bool {
-    state.chunks(ChunkId::from_raw(0), usize::MAX).into_iter().all(|(chunk, row)| {
+    state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX).into_iter().all(|(chunk, row)| {
         if let Some(code) = row.layout.code() {
             let good = good_shards(on_disk, chunk, &row);
             let has_one = row.layout.replicas(chunk).any(|(other, _)| other == server);
@@ -65,7 +65,7 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
         .map(|row| row.server)
         .collect();
     let mut problems = Vec::new();
-    for (chunk, row) in state.chunks(ChunkId::from_raw(0), usize::MAX) {
+    for (chunk, row) in state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX) {
         if row.lease.is_some() {
             problems.push(format!("heals: {chunk} still has a lease"));
         }
@@ -76,8 +76,10 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
             }
             continue;
         }
-        let wanted =
-            state.goal_of(chunk, &row, now).map_or(1, |(goal, _)| goal.while_written().copies().len());
+        let wanted = state
+            .goals()
+            .goal_of(chunk, &row, now)
+            .map_or(1, |(goal, _)| goal.while_written().copies().len());
         let quiet = row.lease.is_none() && row.committed == row.granted && !row.differs;
         let states: Vec<_> =
             counted(&row).iter().map(|server| (*server, copy(on_disk, *server, chunk))).collect();
@@ -107,7 +109,7 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
 /// Whether every copy listed in a row exists. Some may be missing permanently: if all copies are in doubt, or if copies
 /// may differ and the format version lacks reconciliation.
 pub(crate) fn all_copies_exist(state: &MetaState, on_disk: &CopiesOnDisk) -> bool {
-    let rows = state.chunks(ChunkId::from_raw(0), usize::MAX);
+    let rows = state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
     let is_there =
         |(server, replica_id): (ServerId, ReplicaId)| replica(on_disk, server, replica_id).is_some();
     rows.iter().all(|(chunk, row)| row.layout.replicas(*chunk).all(is_there))
@@ -137,7 +139,7 @@ pub(crate) fn no_orphan_chunk(state: &MetaState, on_disk: &CopiesOnDisk) -> Vec<
                         || row.differs
                         || has_doubt(on_disk, &row, chunk)
                 }
-                None => state.is_dead(chunk),
+                None => state.chunk_table().is_dead(chunk),
             };
             if !is_counted {
                 problems.push(format!(

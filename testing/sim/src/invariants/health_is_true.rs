@@ -29,8 +29,9 @@ impl Truth {
         now: TimeNs,
     ) -> Self {
         let (servers, mut truth) = (state.servers(), Self::default());
-        for (chunk, row) in state.chunks(ChunkId::from_raw(0), usize::MAX) {
-            let Some((goal, strictness)) = state.goal_of(chunk, &row, now).filter(|_| !row.is_uncommitted())
+        for (chunk, row) in state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX) {
+            let Some((goal, strictness)) =
+                state.goals().goal_of(chunk, &row, now).filter(|_| !row.is_uncommitted())
             else {
                 continue;
             };

@@ -19,10 +19,13 @@ pub(crate) struct UnreadableChunks(BTreeMap<ChunkId, Duration>);
 impl UnreadableChunks {
     /// Compares the rows with the disks.
     pub(crate) fn observe(&mut self, state: &MetaState, on_disk: &CopiesOnDisk, now: Duration) {
-        let mut rows = state.chunks(ChunkId::from_raw(0), usize::MAX);
+        let mut rows = state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
         rows.retain(|(chunk, row)| {
             let is_named = !row.is_detached()
-                && state.getattr(state.position_of(*chunk, row).0).is_ok_and(|attr| attr.nlink > 0);
+                && state
+                    .namespace()
+                    .getattr(state.shared_chunks().position_of(*chunk, row).0)
+                    .is_ok_and(|attr| attr.nlink > 0);
             is_named && !row.is_uncommitted() && is_lost(*chunk, row, on_disk)
         });
         self.0 = rows.iter().map(|(chunk, _)| (*chunk, self.0.get(chunk).copied().unwrap_or(now))).collect();

@@ -17,7 +17,7 @@ pub(crate) type Contents = BTreeMap<ServerId, Vec<(Header, SparseData)>>;
 pub(crate) fn replicas_agree(state: &MetaState, contents: &Contents) -> Vec<String> {
     let mut problems = Vec::new();
 
-    for (chunk, row) in state.chunks(ChunkId::from_raw(0), usize::MAX) {
+    for (chunk, row) in state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX) {
         // A writer may have reached only some copies; readers then all use the same one.
         if row.lease.is_some() || row.committed != row.granted || row.differs {
             continue;

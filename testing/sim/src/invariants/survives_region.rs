@@ -15,7 +15,7 @@ pub(crate) fn survives_region(
     regions: &BTreeMap<ServerId, usize>,
     on_disk: &CopiesOnDisk,
 ) -> Vec<String> {
-    let chunks = state.chunks(ChunkId::from_raw(0), usize::MAX);
+    let chunks = state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
     let problem = |(chunk, row): (ChunkId, ChunkRow)| {
         let region = critical_region(chunk, &row, regions, on_disk)?;
         Some(format!(

@@ -26,10 +26,11 @@ pub(crate) struct Replacement {
 
 impl Replacement {
     fn is_applied(&self, inode: InodeId, state: &MetaState) -> bool {
-        let is_named =
-            |(parent, name): &(_, _)| state.lookup(*parent, name).is_ok_and(|it| it.inode == inode);
+        let is_named = |(parent, name): &(_, _)| {
+            state.namespace().lookup(*parent, name).is_ok_and(|it| it.inode == inode)
+        };
         self.target.as_ref().is_none_or(is_named)
-            && self.old.is_none_or(|old| !state.getattr(old).is_ok_and(|it| it.nlink > 0))
+            && self.old.is_none_or(|old| !state.namespace().getattr(old).is_ok_and(|it| it.nlink > 0))
     }
 }
 
@@ -95,7 +96,7 @@ impl Documents {
         self.checked = state.applied_index();
         let mut problems = Vec::new();
         self.pending.retain(|inode, Pending { revision, replacement, is_superseded, is_lost }| {
-            let Ok(attr) = state.getattr(*inode) else { return true };
+            let Ok(attr) = state.namespace().getattr(*inode) else { return true };
             if attr.size == revision.content.len() as u64 {
                 if !*is_superseded && !*is_lost {
                     self.current.insert(*inode, revision.clone());

@@ -144,7 +144,7 @@ impl<'a> User<'a> {
             target,
         })?;
         if kind == FileKind::File && !self.choice[0].is_multiple_of(8) {
-            let inode = self.member.state.lookup(parent, &lookup).map_err(unexpected)?.inode;
+            let inode = self.member.state.namespace().lookup(parent, &lookup).map_err(unexpected)?.inode;
             self.modify(inode, &mut content, false)?;
             if self.model.is_interleaved {
                 self.member.finish_write()?;
@@ -231,7 +231,11 @@ impl<'a> User<'a> {
     /// Only the member knows their ranks. If it has no path for them, a pending rename has kept them all.
     fn keep_rival(&mut self, path: &str, node: &Node) -> Checked {
         let (state, rivals) = (&self.member.state, self.rivals(path));
-        let row = state.path_of(node.inode).map(|key| state.path_row(&key)).unwrap_or_default();
+        let row = state
+            .path_table()
+            .path_of(node.inode)
+            .map(|key| state.path_table().path_row(&key))
+            .unwrap_or_default();
         let mut ranked = row.entry.versions().iter().filter_map(|it| row.placed(it.dot));
         let Some(&(path, best)) = ranked.find_map(|it| rivals.iter().find(|rival| rival.1.inode == it.inode))
         else {
@@ -267,8 +271,12 @@ impl<'a> User<'a> {
         self.member.finish_moves()?;
         let files: Vec<_> =
             self.tree.iter().filter(|(it, node)| original(it) == path && !node.is_directory()).collect();
-        let conflict =
-            self.member.state.key_at(path.as_bytes()).and_then(|key| self.member.state.conflict(&key));
+        let conflict = self
+            .member
+            .state
+            .path_table()
+            .key_at(path.as_bytes())
+            .and_then(|key| self.member.state.path_table().conflict(&key));
         let Some(conflict) = conflict.filter(|_| files.iter().all(|(it, node)| self.is_distinct(it, node)))
         else {
             return Ok(None);

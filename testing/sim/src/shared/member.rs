@@ -103,8 +103,8 @@ impl Member {
         root.must(ClusterCommand::RegisterServer { uuid: [1; 16], name, address, place: None })?;
         let from = RootPosition { epoch: 1, index: root.state.applied_index() };
         new.now = now;
-        new.must(InheritCommand::Rows { from, rows: new.state.rows_to_inherit(&root.state) })?;
-        let junction = root.state.settings().zip(root.state.root_directory_from(InodeId::ROOT));
+        new.must(InheritCommand::Rows { from, rows: new.state.cells().rows_to_inherit(&root.state) })?;
+        let junction = root.state.settings().zip(root.state.cells().root_directory_from(InodeId::ROOT));
         let (settings, directory) = junction.ok_or_else(|| unexpected("the root cell has no root"))?;
         let (region, member) = (String::new(), Some(member));
         new.must(InheritCommand::Bootstrap { settings, region, slot, directory, mirror_of: None, member })?;
@@ -169,7 +169,7 @@ impl Member {
     /// Lets the map catch up with all renames.
     pub(super) fn finish_moves(&mut self) -> Checked {
         for _ in 0..MOVE_STEPS_MAX {
-            if !self.state.is_moving_paths() {
+            if !self.state.path_table().is_moving_paths() {
                 return Ok(());
             }
             self.must(MergeCommand::MovePaths)?;
@@ -179,7 +179,7 @@ impl Member {
 
     /// Deletes the orphans that are not open.
     pub(super) fn reap(&mut self) -> Checked {
-        let mut inodes = self.state.orphans(usize::MAX);
+        let mut inodes = self.state.namespace().orphans(usize::MAX);
         inodes.retain(|inode| self.handles.iter().all(|it| it.inode != *inode));
         if inodes.is_empty() { Ok(()) } else { self.must(RepairCommand::ReapOrphans { inodes }).map(drop) }
     }
@@ -200,7 +200,7 @@ impl Member {
         let index = ChunkIndex::of_offset(offset).ok_or_else(|| unexpected(offset))?;
         if prefers_inline
             && index.raw() == 0
-            && self.state.locate(inode, index, 1).map_err(unexpected)?.is_empty()
+            && self.state.chunk_table().locate(inode, index, 1).map_err(unexpected)?.is_empty()
         {
             let (offset, data) = (u32::try_from(offset).map_err(unexpected)?, Bytes::from(vec![byte]));
             return self
@@ -208,15 +208,16 @@ impl Member {
                 .map(|_| false);
         }
         let (extent, session) = ((inode, index), self.session);
-        let pinned = self.state.extent_to_clone(extent);
-        let old = self.state.locate(inode, index, 1).map_err(unexpected)?.pop();
+        let pinned = self.state.cuts().extent_to_clone(extent);
+        let old = self.state.chunk_table().locate(inode, index, 1).map_err(unexpected)?.pop();
         let mut bytes = old
             .map(|(_, chunk, row)| self.read_chunk(chunk, row.valid_length))
             .transpose()?
             .unwrap_or_default();
-        if self.state.needs_copy(extent) {
+        if self.state.shared_chunks().needs_copy(extent) {
             self.must(TreeCommand::BeginCopy(extent, vec![SERVER]))?;
-            let copy = self.state.pending_copy(extent).ok_or_else(|| unexpected("no copy"))?.0;
+            let copy =
+                self.state.shared_chunks().pending_copy(extent).ok_or_else(|| unexpected("no copy"))?.0;
             self.must(TreeCommand::EndCopy(extent, copy.chunk, true))?;
         }
         let grant = match self.must(ContentCommand::GrantWrite {
@@ -274,15 +275,20 @@ impl Member {
     }
 
     pub(super) fn read(&self, inode: InodeId) -> Checked<Node> {
-        let attr = self.state.getattr(inode).map_err(|error| unexpected((inode, error)))?;
+        let attr = self.state.namespace().getattr(inode).map_err(|error| unexpected((inode, error)))?;
         let mut content = Content::default();
         if attr.kind == FileKind::Symlink {
-            content = Content::of(&self.state.readlink(inode).map_err(unexpected)?);
+            content = Content::of(&self.state.namespace().readlink(inode).map_err(unexpected)?);
         } else if attr.kind == FileKind::File {
-            content =
-                Content { size: attr.size, ..Content::of(&self.state.inline(inode).unwrap_or_default()) };
-            for (index, chunk, row) in
-                self.state.locate(inode, ChunkIndex::from_raw(0), CHUNKS_MAX).map_err(unexpected)?
+            content = Content {
+                size: attr.size,
+                ..Content::of(&self.state.namespace().inline(inode).unwrap_or_default())
+            };
+            for (index, chunk, row) in self
+                .state
+                .chunk_table()
+                .locate(inode, ChunkIndex::from_raw(0), CHUNKS_MAX)
+                .map_err(unexpected)?
             {
                 let bytes = self.read_chunk(chunk, row.valid_length)?;
                 content.bytes.extend(bytes.into_iter().map(|(at, byte)| (index.start() + at, byte)));
@@ -297,7 +303,8 @@ impl Member {
         while let Some((path, inode)) = pending.pop() {
             let node = self.read(inode)?;
             if node.is_directory() {
-                let entries = self.state.readdir(inode, 0, usize::MAX).map_err(unexpected)?.entries;
+                let entries =
+                    self.state.namespace().readdir(inode, 0, usize::MAX).map_err(unexpected)?.entries;
                 pending.extend(
                     entries
                         .iter()

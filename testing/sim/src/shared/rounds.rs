@@ -55,18 +55,18 @@ pub(super) struct Merged {
 
 /// Returns a subscriber's base and open snapshot, or 0.
 pub(super) fn snapshots(source: &Member, subscriber: CellId) -> (u64, u64) {
-    let logged = source.state.snapshots().subscriber(subscriber).unwrap_or_default();
+    let logged = source.state.cuts().snapshots().subscriber(subscriber).unwrap_or_default();
     (logged.base.map_or(0, SnapshotId::raw), logged.open.map_or(0, SnapshotId::raw))
 }
 
 /// Whether the member has the source's present state, and the source knows that.
 pub(super) fn is_idle(member: &Member, source: &Member) -> bool {
     let (logged, (base, open)) =
-        (member.state.source(source.cell()).unwrap_or_default(), snapshots(source, member.cell()));
+        (member.state.imports().source(source.cell()).unwrap_or_default(), snapshots(source, member.cell()));
     logged.round.is_none()
         && open == 0
         && logged.installed.is_some_and(|it| it.snapshot == base)
-        && !source.state.has_changes_since(SnapshotId::from_raw(base))
+        && !source.state.cuts().has_changes_since(SnapshotId::from_raw(base))
 }
 
 pub(super) fn release(source: &mut Member, subscriber: CellId, release: Release) -> Checked {
@@ -90,7 +90,7 @@ impl Round<'_> {
         }
         self.link.terms = (self.member.term, self.source.term);
 
-        let logged = self.member.state.source(self.source.cell()).unwrap_or_default();
+        let logged = self.member.state.imports().source(self.source.cell()).unwrap_or_default();
         let staged = logged.round.as_ref().filter(|it| it.phase == InboundPhase::Staged);
         let inputs = Inputs {
             published: logged.installed.map(cut),
@@ -119,10 +119,10 @@ impl Round<'_> {
         // An ask takes at most two releases, a cut and an answer.
         for _ in 0..if publisher.is_asked() { 4 } else { 0 } {
             let (base, open) = snapshots(self.source, cell);
-            let is_unchanged = !self.source.state.has_changes_since(SnapshotId::from_raw(base));
+            let is_unchanged = !self.source.state.cuts().has_changes_since(SnapshotId::from_raw(base));
             let duties = publisher.poll(&Held { base, open, is_unchanged, ..Held::default() }, now);
             duties.release.map_or(Ok(()), |it| release(self.source, cell, it))?;
-            if duties.cut && self.source.state.is_moving_paths() {
+            if duties.cut && self.source.state.path_table().is_moving_paths() {
                 self.source.must(MergeCommand::MovePaths)?;
             } else if duties.cut {
                 let mut subscribers = vec![(cell, (base != 0).then_some(SnapshotId::from_raw(base)))];
@@ -130,6 +130,7 @@ impl Round<'_> {
                 let others = self
                     .source
                     .state
+                    .cuts()
                     .snapshots()
                     .subscribers
                     .iter()
@@ -147,8 +148,12 @@ impl Round<'_> {
             }
         }
         let export = |cursor: &[u8]| {
-            let page =
-                self.source.state.export(cell, &ExportCursor::from_bytes(cursor)?, self.page_bytes).ok()?;
+            let page = self
+                .source
+                .state
+                .cuts()
+                .export(cell, &ExportCursor::from_bytes(cursor)?, self.page_bytes)
+                .ok()?;
             let records = page.records.iter().map(|record| record.encode().into()).collect();
             Some((records, page.next.map(|next| Bytes::copy_from_slice(next.as_bytes()))))
         };
@@ -163,11 +168,11 @@ impl Round<'_> {
     /// Stages the wanted chunks. Returns whether all are present.
     fn fetch(&mut self, snapshot: u64) -> Checked<bool> {
         let source = self.source.cell();
-        for wanted in self.member.state.wanted_extents(source, None, usize::MAX) {
-            if self.member.state.staged_for(source, &wanted).is_some() {
+        for wanted in self.member.state.imports().wanted_extents(source, None, usize::MAX) {
+            if self.member.state.imports().staged_for(source, &wanted).is_some() {
                 continue;
             }
-            let bytes = if let Some((chunk, _)) = self.member.state.chunks_with(&wanted).pop() {
+            let bytes = if let Some((chunk, _)) = self.member.state.imports().chunks_with(&wanted).pop() {
                 self.member.read_chunk(chunk, wanted.valid_length)?
             } else if self.passes != (true, true) {
                 return Ok(false);
@@ -176,16 +181,16 @@ impl Round<'_> {
                 if snapshots(self.source, self.member.cell()).1 != snapshot {
                     return Ok(false);
                 }
-                let pinned = self.source.state.pinned_extent(SnapshotId::from_raw(snapshot), at);
+                let pinned = self.source.state.cuts().pinned_extent(SnapshotId::from_raw(snapshot), at);
                 let pinned = pinned.ok_or_else(|| unexpected(("an open round has not pinned", at)))?;
-                let live = self.source.state.locate(at.0, at.1, 1).unwrap_or_default().pop();
+                let live = self.source.state.chunk_table().locate(at.0, at.1, 1).unwrap_or_default().pop();
                 let live = live.filter(|_| self.bug == Some(Bug::FetchUnpinned));
                 self.source.read_chunk(live.map_or(pinned.chunk, |it| it.1), wanted.valid_length)?
             };
             self.member
                 .must(StageCommand { source, steps: vec![StageStep::Allocate(wanted, vec![SERVER])] })?;
             let (chunk, _) =
-                self.member.state.staged_for(source, &wanted).ok_or_else(|| unexpected(wanted))?;
+                self.member.state.imports().staged_for(source, &wanted).ok_or_else(|| unexpected(wanted))?;
             self.member.chunks.insert(chunk, bytes);
             let steps = vec![StageStep::Commit(wanted.position(), chunk, vec![SERVER])];
             self.member.must(StageCommand { source, steps })?;
@@ -237,7 +242,7 @@ impl Round<'_> {
             self.member.must(InstallCommand { source, step: InstallStep::Install })?;
             // A rename may overtake a proposed step, which must then change nothing.
             self.member.finish_moves()?;
-            let logged = self.member.state.source(source).unwrap_or_default();
+            let logged = self.member.state.imports().source(source).unwrap_or_default();
             if !logged.is_installing() || self.is_interleaved {
                 let is_complete = logged.installed == Some(round.cut);
                 return Ok(Merged { snapshot: round.cut.snapshot, is_full: round.is_full(), is_complete });

@@ -81,7 +81,7 @@ impl World {
         for &(member, event) in &history.steps {
             self.advance();
             // Renames of trees are rare and short, so most events go to a member that is in the middle of one.
-            let moving = self.members.iter().position(|it| it.state.is_moving_paths());
+            let moving = self.members.iter().position(|it| it.state.path_table().is_moving_paths());
             let at = moving
                 .filter(|_| !member.is_multiple_of(4))
                 .unwrap_or(usize::from(member) % self.members.len());
@@ -111,7 +111,7 @@ impl World {
 
     /// Counts an event if it interrupts a rename.
     fn note_move(&mut self, at: usize, what: &'static str) {
-        if self.members[at].state.is_moving_paths() {
+        if self.members[at].state.path_table().is_moving_paths() {
             self.note(at, what, String::new);
         }
     }
@@ -229,11 +229,11 @@ impl World {
         if self.is_inexact {
             return Ok(());
         }
-        let is_moving = member.state.is_moving_paths();
+        let is_moving = member.state.path_table().is_moving_paths();
         if is_moving {
             member.fsck()?;
         }
-        let is_settled = !is_moving && member.state.paths_to_materialize(None, 1).is_empty();
+        let is_settled = !is_moving && member.state.path_table().paths_to_materialize(None, 1).is_empty();
         self.model.check(member.seen, &member.tree, is_settled)?;
         for handle in &member.handles {
             let content = member.read(handle.inode)?.content;
@@ -385,7 +385,7 @@ impl World {
     /// Ends the rounds of an evicted source: a published one is installed, and any other is deleted.
     fn retire(&mut self, at: usize, source: usize) -> Checked {
         for _ in 0..STEPS_MAX {
-            let Some(logged) = self.members[at].state.source(cell(source)) else { return Ok(()) };
+            let Some(logged) = self.members[at].state.imports().source(cell(source)) else { return Ok(()) };
             if let Some(round) = logged.round.as_ref().filter(|_| logged.is_installing()) {
                 let merged = self.round(at, source, |it| it.install(round))?;
                 self.merged(at, source, merged)?;
@@ -405,12 +405,12 @@ impl World {
         let member = &mut self.members[at];
         let mut has_renamed = false;
         for _ in 0..STEPS_MAX {
-            let paths = member.state.paths_to_materialize(None, STEPS_MAX);
+            let paths = member.state.path_table().paths_to_materialize(None, STEPS_MAX);
             has_renamed |= !paths.is_empty();
             match () {
                 () if !paths.is_empty() => member.must(MergeCommand::Materialize { paths })?,
-                () if member.state.snapshots().needs_merge() => member.must(SnapshotCommand::Merge)?,
-                () if member.state.has_pins_to_sweep() => member.must(PinCommand::Sweep)?,
+                () if member.state.cuts().snapshots().needs_merge() => member.must(SnapshotCommand::Merge)?,
+                () if member.state.cuts().has_pins_to_sweep() => member.must(PinCommand::Sweep)?,
                 () => {
                     member.reap()?;
                     if has_renamed {
@@ -427,11 +427,11 @@ impl World {
     fn collect(&mut self, at: usize) -> Checked {
         let Member { state, collector, .. } = &mut self.members[at];
         let peer = |peer: CellId| Peer {
-            acknowledged: state.acknowledged(peer),
+            acknowledged: state.imports().acknowledged(peer),
             peers: self.reports.get(&(at, position(peer))).cloned(),
         };
         let (known, members) =
-            (state.known_vector(), state.members().ok_or_else(|| unexpected("not shared"))?);
+            (state.path_table().known_vector(), state.members().ok_or_else(|| unexpected("not shared"))?);
         let stable = if self.bug == Some(Bug::CollectEarly) {
             Ok(known)
         } else {
@@ -440,11 +440,11 @@ impl World {
         let Ok(stable) = stable else { return Ok(()) };
         let paths = collector.step(&stable, |after, limit| {
             let found = |key| Tombstone {
-                entry: state.path_row(&key).entry,
-                has_entries_below: state.has_paths_below(&key),
+                entry: state.path_table().path_row(&key).entry,
+                has_entries_below: state.path_table().has_paths_below(&key),
                 key,
             };
-            state.tombstone_paths(after, limit).into_iter().map(found).collect()
+            state.path_table().tombstone_paths(after, limit).into_iter().map(found).collect()
         });
         if !paths.is_empty() {
             self.note(at, "collection", || {

@@ -130,7 +130,7 @@ impl World {
         }
         let on_disk = self.copies_on_disk();
         for state in self.cells().into_iter().filter_map(|cell| self.state_of(cell)) {
-            for (chunk, row) in state.chunks(ChunkId::from_raw(0), usize::MAX) {
+            for (chunk, row) in state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX) {
                 let of_chunk = |copies: &[(ReplicaId, ChunkVersion, bool)]| {
                     copies.iter().filter(|(part, ..)| part.chunk() == chunk).copied().collect::<Vec<_>>()
                 };

@@ -55,7 +55,7 @@ impl Fixture {
         let made = fixture.apply(create(InodeId::ROOT, &name(0), &new(FileKind::Directory, mode)));
         let Response::Attr(attr) = made else { panic!("{made:?}") };
         let left = PostOpAttrs {
-            attrs: vec![fixture.state.getattr(InodeId::ROOT).unwrap()],
+            attrs: vec![fixture.state.namespace().getattr(InodeId::ROOT).unwrap()],
             others: vec![],
             delegated: true,
         };
@@ -121,7 +121,9 @@ impl Fixture {
                 assert_eq!(self.own(change.into(), done), Response::Done);
             }
             _ => {
-                let Ok(Attr { inode, .. }) = self.state.lookup(parent, &place) else { return false };
+                let Ok(Attr { inode, .. }) = self.state.namespace().lookup(parent, &place) else {
+                    return false;
+                };
                 let mtime = Some(SetTime::At(TimeNs::from_raw(mode.into())));
                 let change = SetAttr { mode: Some(mode | 0o777), mtime, ..SetAttr::default() };
                 let Some((attr, _)) = self.cache.set_attributes(inode, &change, when) else { return false };
@@ -138,9 +140,9 @@ impl Fixture {
         let now = Duration::from_millis(1);
         for directory in self.directories.clone() {
             let known = self.cache.attr(directory, now).map(|known| known.attr);
-            assert_eq!(known, self.state.getattr(directory).ok());
+            assert_eq!(known, self.state.namespace().getattr(directory).ok());
             for which in 0..NAMES.len() {
-                let there = self.state.lookup(directory, &name(which)).ok();
+                let there = self.state.namespace().lookup(directory, &name(which)).ok();
                 let known = match self.cache.lookup(directory, name(which).as_bytes(), now) {
                     mooseng_client::cache::LookupResult::Found(known) => Some(known.attr),
                     mooseng_client::cache::LookupResult::Absent => None,

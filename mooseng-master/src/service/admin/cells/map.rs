@@ -88,10 +88,10 @@ pub(in crate::service) fn junction(groups: &Groups, junction: &Junction) -> pb::
 pub(in crate::service) fn directories(state: &MetaState) -> Result<Vec<pb::PinnedDirectory>, FsError> {
     let directory = |parent: InodeId, name: &[u8], inode| {
         Ok(pb::PinnedDirectory {
-            attr: Some(state.attributes(inode)?.into()),
+            attr: Some(state.namespace().attributes(inode)?.into()),
             parent: parent.raw(),
             name: Bytes::copy_from_slice(name),
-            access_acl: state.getxattr(inode, ACCESS_ACL).unwrap_or_default(),
+            access_acl: state.namespace().getxattr(inode, ACCESS_ACL).unwrap_or_default(),
         })
     };
     let mut seen = BTreeSet::new();

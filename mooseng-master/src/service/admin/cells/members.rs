@@ -40,10 +40,10 @@ pub(super) fn create(
     if !request.masters.is_empty() {
         return rejected("the leader chooses the voters of a shared directory: omit --masters".into());
     }
-    let existing = path.last().and_then(|(parent, name)| state.attributes_at(*parent, name).ok());
+    let existing = path.last().and_then(|(parent, name)| state.namespace().attributes_at(*parent, name).ok());
     // A new directory inherits its parent's default ACL.
     let origin = existing.map(|attr| attr.inode).or(path.last().map(|(parent, _)| *parent));
-    if origin.and_then(|inode| state.root_directory_from(inode)).is_some_and(|directory| {
+    if origin.and_then(|inode| state.cells().root_directory_from(inode)).is_some_and(|directory| {
         directory.default_acl.len().max(existing.map_or(0, |_| directory.access_acl.len())) > ACL_BYTES_MAX
     }) {
         return rejected(format!(

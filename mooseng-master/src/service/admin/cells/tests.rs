@@ -34,7 +34,7 @@ fn unfinished_creation_is_repeatable_and_removable() {
     assert_eq!(leader.call(ADMIN, &creation("//a/.")).unwrap().cells[0].cell, 1);
     let map = cell_map(&mut leader);
     assert_eq!((&map.junctions[0].path[..], map.directories.len()), (&b"/a"[..], 2));
-    let attr = leader.core.state().attributes(InodeId::from_raw(map.junctions[0].inode));
+    let attr = leader.core.state().namespace().attributes(InodeId::from_raw(map.junctions[0].inode));
     assert_eq!(attr.unwrap().flags(), InodeFlags::PINNED);
 
     let removal = pb::RemoveCellRequest { cell: 1, ..Default::default() };

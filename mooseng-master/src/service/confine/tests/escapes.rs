@@ -12,7 +12,7 @@ use super::*;
 #[expect(clippy::too_many_lines, reason = "one entry per kind of request")]
 fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     let (session, here, name) = (rig.session(GUEST), rig.inside, bytes("secret"));
-    let class = rig.leader.core.state().classes().pop().unwrap().1.name.to_string();
+    let class = rig.leader.core.state().goals().classes().pop().unwrap().1.name.to_string();
     let mut outcomes = Vec::new();
     macro_rules! read {
         ($request:ident { $($fields:tt)* }) => {{
@@ -99,7 +99,13 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     change!(FallocateRequest { inode: x, length: 10, punch: true, keep_size: true });
     change!(ShareChunksRequest { inode: x, source: x, length: 1 });
     change!(SetLockRequest { inode: x, lock: lock(true) });
-    let atime = rig.leader.core.state().attributes(InodeId::from_raw(x)).map_or(0, |attr| attr.atime.raw());
+    let atime = rig
+        .leader
+        .core
+        .state()
+        .namespace()
+        .attributes(InodeId::from_raw(x))
+        .map_or(0, |attr| attr.atime.raw());
     change!(SetAccessTimesRequest {
         accesses: vec![pb::AccessTime { inode: x, previous_ns: atime, atime_ns: 5 }]
     });

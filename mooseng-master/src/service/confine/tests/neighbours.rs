@@ -18,7 +18,10 @@ fn repeated_create_takes_no_lock_that_is_forbidden() {
         let create =
             pb::CreateRequest { delegate_locks: true, ..creation(rig.inside, "f", FileKind::File, mode) };
         rig.batch(GUEST, vec![delegated(Change::Create(create), inode)]);
-        assert!(rig.leader.core.state().locks().file(InodeId::from_raw(inode)).is_none(), "{squash:?}");
+        assert!(
+            rig.leader.core.state().session_table().locks().file(InodeId::from_raw(inode)).is_none(),
+            "{squash:?}"
+        );
     }
 }
 
@@ -33,7 +36,7 @@ fn session_still_expires_after_a_close_without_effect() {
         drop(rig.call(GUEST, &pb::CloseSessionRequest { meta }));
         assert_eq!(tracked(&mut rig), 2);
         rig.leader.pass(Duration::from_secs(7));
-        assert!(!rig.leader.core.state().session_is_active(SessionId::from_raw(session)));
+        assert!(!rig.leader.core.state().session_table().session_is_active(SessionId::from_raw(session)));
     }
 }
 
@@ -65,7 +68,8 @@ fn unreported_open_files_hold_only_the_exports_deleted_files() {
 /// Makes the leader track this many further sessions of the export, and returns them.
 fn crowd(rig: &mut Rig, count: u64) -> Vec<SessionId> {
     let now = rig.leader.now.mono;
-    let client = rig.leader.core.state().client_of(SessionId::from_raw(rig.session(GUEST))).unwrap();
+    let client =
+        rig.leader.core.state().session_table().client_of(SessionId::from_raw(rig.session(GUEST))).unwrap();
     let ids: Vec<SessionId> = (0..count).map(|number| SessionId::from_raw(1000 + number)).collect();
     ids.iter().for_each(|id| rig.leader.core.service.cell(CellId::ROOT).sessions.opened(*id, client, now));
     ids

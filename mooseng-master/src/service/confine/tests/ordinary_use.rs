@@ -135,7 +135,7 @@ fn data_can_be_saved_after_its_directory_left_the_export() {
         ..Default::default()
     })
     .unwrap();
-    assert!(rig.leader.core.state().locks().file(InodeId::from_raw(inode)).is_none());
+    assert!(rig.leader.core.state().session_table().locks().file(InodeId::from_raw(inode)).is_none());
     assert_eq!(rig.grant(GUEST, inode), refused(FsError::NotFound));
 
     let mkdir =

@@ -43,6 +43,7 @@ fn read_only_export_gets_no_token_but_returns_its_reservations() {
     let returned = vec![pb::ReturnedChunks { first, used: 0 }];
     let reply = rig.change(GUEST, |meta| pb::ReserveChunksRequest { meta, returned, ..request });
     assert_eq!(reply, refused(FsError::NoSpace));
-    let is_reserved = |chunk| rig.leader.core.state().is_reserved(mooseng_types::ChunkId::from_raw(chunk));
+    let is_reserved =
+        |chunk| rig.leader.core.state().chunk_table().is_reserved(mooseng_types::ChunkId::from_raw(chunk));
     assert_eq!([first, first + 256].map(is_reserved), [false; 2]);
 }

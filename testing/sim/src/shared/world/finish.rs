@@ -57,16 +57,28 @@ impl World {
             })?;
             let totals = member.state.totals();
             // The entry of a removed directory stays while a concurrent change keeps the directory.
-            let is_needed =
-                |key: &_| member.state.has_paths_below(key) && member.state.path_row(key).directory.is_some();
+            let is_needed = |key: &_| {
+                member.state.path_table().has_paths_below(key)
+                    && member.state.path_table().path_row(key).directory.is_some()
+            };
             require(
-                member.state.tombstone_paths(None, usize::MAX).iter().all(is_needed),
+                member.state.path_table().tombstone_paths(None, usize::MAX).iter().all(is_needed),
                 "tombstones_end",
-                || format!("{:?} keeps {:?}", member.cell(), member.state.tombstone_paths(None, STEPS_MAX)),
+                || {
+                    format!(
+                        "{:?} keeps {:?}",
+                        member.cell(),
+                        member.state.path_table().tombstone_paths(None, STEPS_MAX)
+                    )
+                },
             )?;
-            let chunks = member.state.chunks(ChunkId::from_raw(0), usize::MAX);
+            let chunks = member.state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
             let of = |inode| {
-                member.state.chunks_of(inode, ChunkIndex::from_raw(0), usize::MAX).unwrap_or_default()
+                member
+                    .state
+                    .chunk_table()
+                    .chunks_of(inode, ChunkIndex::from_raw(0), usize::MAX)
+                    .unwrap_or_default()
             };
             let is_used = |chunk| member.tree.values().any(|it| of(it.inode).contains(chunk));
             let is_exact =

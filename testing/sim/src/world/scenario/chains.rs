@@ -59,7 +59,8 @@ fn dropped_copy_is_behind(driver: &mut Driver<'_>, is_synced: bool) {
 fn full_copies(driver: &mut Driver<'_>, count: usize) {
     driver.boot(2);
     driver.run(0, [Write(16..17), Sync, Write(17..18), Send]);
-    let rows = driver.world.state_of(CellId::ROOT).map(|state| state.chunks(ChunkId::from_raw(0), 1));
+    let rows =
+        driver.world.state_of(CellId::ROOT).map(|state| state.chunk_table().chunks(ChunkId::from_raw(0), 1));
     let servers = rows.iter().flatten().flat_map(|(_, row)| holders(driver.world, row));
     let full: Vec<u32> = servers.take(count).collect();
     for addr in full.iter().copied().map(NodeAddr::Server) {

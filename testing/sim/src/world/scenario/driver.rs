@@ -236,7 +236,7 @@ impl Driver<'_> {
 
 /// Returns the row of the cluster's chunk, if there is exactly one.
 fn only_chunk(world: &World) -> Option<ChunkRow> {
-    let mut rows = world.state_of(CellId::ROOT)?.chunks(ChunkId::from_raw(0), 2);
+    let mut rows = world.state_of(CellId::ROOT)?.chunk_table().chunks(ChunkId::from_raw(0), 2);
     rows.pop().filter(|_| rows.is_empty()).map(|(_, row)| row)
 }
 

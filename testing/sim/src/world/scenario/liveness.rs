@@ -66,7 +66,7 @@ impl<'a, 'b> Site<'a, 'b> {
         let world = &*self.driver.world;
         let last = world
             .state_of(CellId::ROOT)
-            .and_then(|state| state.chunks(ChunkId::from_raw(0), usize::MAX).pop());
+            .and_then(|state| state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX).pop());
         last.map(|(_, row)| holders(world, &row)).unwrap_or_default()
     }
 

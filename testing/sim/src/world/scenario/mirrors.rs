@@ -143,7 +143,8 @@ fn round(pair: &mut Pair<'_, '_>, faults: Faults) {
     pair.start_writers();
     pair.work(1500);
     let [primary, mirror] = pair.cells();
-    let installed = move |world: &World| Some(world.state_of(mirror)?.source(primary)?.installed?.snapshot);
+    let installed =
+        move |world: &World| Some(world.state_of(mirror)?.imports().source(primary)?.installed?.snapshot);
     for faults in [Faults::None, faults] {
         let before = installed(pair.world());
         pair.inject(faults);

@@ -73,8 +73,9 @@ fn region_destroyed(driver: &mut Driver<'_>, goal: &str, files: usize) {
     if goal.starts_with('@') {
         driver.run(1, [ReleaseLeases]);
         driver.wait_for("the encoding", |world| {
-            let chunks =
-                world.state_of(CellId::ROOT).map(|state| state.chunks(ChunkId::from_raw(0), usize::MAX));
+            let chunks = world
+                .state_of(CellId::ROOT)
+                .map(|state| state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX));
             chunks.is_some_and(|chunks| chunks.iter().all(|(_, row)| row.layout.code().is_some()))
         });
     }

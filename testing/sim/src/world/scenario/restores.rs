@@ -24,7 +24,7 @@ const BACKGROUND_MS: u64 = 8000;
 fn patches(world: &World) -> Vec<ChunkId> {
     let rows = world
         .state_of(CellId::ROOT)
-        .map(|it| it.chunks(ChunkId::from_raw(0), usize::MAX))
+        .map(|it| it.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX))
         .unwrap_or_default();
     rows.into_iter().filter(|(_, row)| row.below.is_some()).map(|(chunk, _)| chunk).collect()
 }
@@ -72,7 +72,7 @@ fn restore(driver: &mut Driver<'_>, backup: Rows) {
     }
     driver.start_masters(driver.masters());
     driver.wait_for("the restored cell", |world| {
-        world.leader().and(world.state_of(CellId::ROOT)).is_some_and(MetaState::was_restored)
+        world.leader().and(world.state_of(CellId::ROOT)).is_some_and(|state| state.timelines().was_restored())
     });
     driver.sleep(BACKGROUND_MS);
 }

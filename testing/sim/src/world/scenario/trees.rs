@@ -121,7 +121,7 @@ pub(super) fn await_space(driver: &mut Driver<'_>) {
     let is_empty = |world: &World| {
         world
             .state_of(CellId::ROOT)
-            .is_some_and(|it| it.totals().chunks == 0 && it.removed_snapshots().is_empty())
+            .is_some_and(|it| it.totals().chunks == 0 && it.trees().removed_snapshots().is_empty())
             && world.copies_on_disk().values().all(Vec::is_empty)
     };
     for _ in 0..POLLS / 20 {
@@ -131,8 +131,8 @@ pub(super) fn await_space(driver: &mut Driver<'_>) {
         // A request that the network has delayed, or a dead client's, may have taken a snapshot that would expire later.
         let left = |state: &MetaState| {
             (
-                state.trash_ending_by(TimeNs::from_raw(i64::MAX), 1000),
-                state.tree_snapshots().keys().next().copied(),
+                state.namespace().trash_ending_by(TimeNs::from_raw(i64::MAX), 1000),
+                state.trees().tree_snapshots().keys().next().copied(),
             )
         };
         let (trash, snapshot) = driver.world.state_of(CellId::ROOT).map(left).unwrap_or_default();

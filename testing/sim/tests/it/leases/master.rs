@@ -224,10 +224,11 @@ impl Master {
 
     fn namespace(&self) -> Namespace {
         let (state, name) = (self.core.state(), FileName::parse(NAME).unwrap());
-        let name_in = |directory| state.lookup(directory, &name).ok().map(|attr| attr.inode.raw());
+        let name_in =
+            |directory| state.namespace().lookup(directory, &name).ok().map(|attr| attr.inode.raw());
         Namespace {
             names: DIRECTORIES.map(name_in),
-            modes: DIRECTORIES.map(|directory| state.getattr(directory).unwrap().mode),
+            modes: DIRECTORIES.map(|directory| state.namespace().getattr(directory).unwrap().mode),
         }
     }
 }

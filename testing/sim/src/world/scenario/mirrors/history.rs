@@ -30,10 +30,13 @@ pub(super) type Tree = BTreeMap<String, Object>;
 fn walk(state: &MetaState, is_wanted: impl Fn(&str) -> bool) -> Tree {
     let (mut tree, mut directories) = (Tree::new(), vec![(String::new(), state.cell().root())]);
     while let Some((prefix, directory)) = directories.pop() {
-        for entry in state.readdir(directory, 0, 1 << 16).into_iter().flat_map(|listing| listing.entries) {
+        for entry in
+            state.namespace().readdir(directory, 0, 1 << 16).into_iter().flat_map(|listing| listing.entries)
+        {
             let path = format!("{prefix}{}", String::from_utf8_lossy(entry.name.as_bytes()));
-            let Some(attr) =
-                (!prefix.is_empty() || is_wanted(&path)).then(|| state.getattr(entry.inode).ok()).flatten()
+            let Some(attr) = (!prefix.is_empty() || is_wanted(&path))
+                .then(|| state.namespace().getattr(entry.inode).ok())
+                .flatten()
             else {
                 continue;
             };

@@ -36,8 +36,8 @@ pub(super) fn lost_disks(pair: &mut Pair<'_, '_>) {
         let cell = pair.cells()[side];
         let is_at_rest = |world: &World| {
             world.state_of(cell).is_some_and(|state| {
-                let rows = state.chunks(ChunkId::from_raw(0), usize::MAX);
-                state.orphans(1).is_empty() && rows.iter().all(|(_, row)| row.is_quiet())
+                let rows = state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
+                state.namespace().orphans(1).is_empty() && rows.iter().all(|(_, row)| row.is_quiet())
             })
         };
         pair.run_until("the chunks to rest", |_| {}, is_at_rest);
@@ -82,15 +82,16 @@ pub(super) fn lapsed_writers(pair: &mut Pair<'_, '_>) {
         let (write, locked_writes) = (pair.driver.write(60_000, 20_000), pair.oracle.borrow().locked_writes);
         pair.driver.start(client, [write, WriteLocked, Unlock, ReadBack]);
         let is_granted =
-            |world: &World| world.state_of(source).is_some_and(|it| !it.cut_blockers(1).is_empty());
+            |world: &World| world.state_of(source).is_some_and(|it| !it.cuts().cut_blockers(1).is_empty());
         pair.run_until("the grant", |_| {}, is_granted);
         for master in pair.driver.masters() {
             pair.driver.partition(NodeAddr::Client(client as u64), NodeAddr::Master(master));
         }
         if when == Return::DuringRound {
             separate_servers(pair);
-            let is_cut =
-                |world: &World| world.state_of(source).is_some_and(|it| it.snapshots().open().count() > 0);
+            let is_cut = |world: &World| {
+                world.state_of(source).is_some_and(|it| it.cuts().snapshots().open().count() > 0)
+            };
             pair.run_until("a cut", |_| {}, is_cut);
         } else {
             pair.run_until(
@@ -126,7 +127,7 @@ pub(super) fn stalled_writer(pair: &mut Pair<'_, '_>) {
     }
     let write = pair.driver.write(60_000, 20_000);
     pair.driver.start(client, [write]);
-    let base = |world: &World| world.state_of(source)?.snapshots().subscriber(subscriber)?.base;
+    let base = |world: &World| world.state_of(source)?.cuts().snapshots().subscriber(subscriber)?.base;
     for _ in 0..2 {
         let before = base(pair.world());
         pair.run_until("a round despite the writer", |_| {}, |world| base(world) > before);

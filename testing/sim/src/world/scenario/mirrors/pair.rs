@@ -393,7 +393,7 @@ fn servers_in(world: &World, region: usize) -> Vec<u32> {
 
 /// Whether a subscriber has the present state of its source, and reports that as its recovery point.
 fn is_current(world: &World, (source, subscriber, answer): &(CellId, CellId, Answer)) -> bool {
-    let base = || Some(world.state_of(*source)?.snapshots().subscriber(*subscriber)?.base?.raw());
+    let base = || Some(world.state_of(*source)?.cuts().snapshots().subscriber(*subscriber)?.base?.raw());
     answer.get().is_some_and(|it| Some(it.snapshot) == base())
         && has_acknowledged(world, *source, *subscriber)
 }
@@ -404,19 +404,19 @@ pub(super) fn has_acknowledged(world: &World, primary: CellId, mirror: CellId) -
     else {
         return false;
     };
-    let subscriber = state.snapshots().subscriber(mirror).filter(|it| it.open.is_none());
-    subscriber.and_then(|it| it.base).is_some_and(|base| !state.has_changes_since(base))
+    let subscriber = state.cuts().snapshots().subscriber(mirror).filter(|it| it.open.is_none());
+    subscriber.and_then(|it| it.base).is_some_and(|base| !state.cuts().has_changes_since(base))
 }
 
 /// Returns the number of a cell's detached chunks, and of those that are committed.
 fn detached(state: &MetaState) -> (usize, usize) {
-    let mut rows = state.chunks(ChunkId::from_raw(0), usize::MAX);
+    let mut rows = state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
     rows.retain(|(_, row)| row.is_detached());
     (rows.len(), rows.iter().filter(|(_, row)| !row.is_uncommitted()).count())
 }
 
 fn progress(state: &MetaState) -> Progress {
-    (state.role(), state.snapshots().clone(), state.sources(), detached(state))
+    (state.role(), state.cuts().snapshots().clone(), state.imports().sources(), detached(state))
 }
 
 /// Whether a cell has taken a step since `seen`, which is updated.
