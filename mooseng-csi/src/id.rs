@@ -3,7 +3,7 @@
 use std::fmt;
 
 use mooseng_types::CellId;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 /// The specification's limit on names and ids, in bytes.
@@ -33,10 +33,13 @@ impl Label {
                 "a name has 1 to {NAME_MAX} bytes, and no control characters"
             )));
         }
-        let digest = || hex_simd::encode_to_string(&Sha256::digest(name)[..16], hex_simd::AsciiCase::Lower);
-        Ok(Self::parse(name)
-            .filter(|_| !name.starts_with('_'))
-            .unwrap_or_else(|| Self(format!("_{}", digest()))))
+        if !name.starts_with('_')
+            && let Some(label) = Self::parse(name)
+        {
+            return Ok(label);
+        }
+        let hash = digest(&SHA256, name.as_bytes());
+        Ok(Self(format!("_{}", hex_simd::encode_to_string(&hash.as_ref()[..16], hex_simd::AsciiCase::Lower))))
     }
 
     fn parse(text: &str) -> Option<Self> {

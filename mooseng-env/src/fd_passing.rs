@@ -75,7 +75,9 @@ impl Mailbox {
             RecvAncillaryMessage::ScmRights(files) => Some(files),
             _ => None,
         });
-        Ok(files.flatten().next().map(File::from).filter(|_| content.get(..received.bytes) == Some(expected)))
+        let file = files.flatten().next().map(File::from);
+        let is_expected = content.get(..received.bytes) == Some(expected);
+        Ok(if is_expected { file } else { None })
     }
 }
 

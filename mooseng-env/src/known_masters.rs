@@ -59,9 +59,9 @@ pub fn of_host(client_config: &Path) -> Vec<String> {
         let daemon: Daemon = config::load(&client_config.with_file_name(name), config::parse).ok()?;
         Some(KnownMasters::in_data(&daemon.data))
     };
-    let daemons =
-        ["master.toml", "chunkserver.toml"].into_iter().filter(|_| client_config.ends_with("mount.toml"));
-    let files = daemons.filter_map(of_daemon).chain([KnownMasters::beside(client_config)]);
+    let daemons: &[&str] =
+        if client_config.ends_with("mount.toml") { &["master.toml", "chunkserver.toml"] } else { &[] };
+    let files = daemons.iter().filter_map(of_daemon).chain([KnownMasters::beside(client_config)]);
     let all: Vec<String> = files.flat_map(|file| file.read(&FsDisk)).collect();
     usable(all.iter().map(String::as_str))
 }

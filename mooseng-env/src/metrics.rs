@@ -106,7 +106,8 @@ impl Endpoint {
     /// loopback is used and logged.
     #[must_use]
     pub fn start(daemon: Daemon, name: &str, listen: &str) -> Self {
-        let assigned = std::env::var(LISTEN_VARIABLE).ok().filter(|_| listen == daemon.default_listen());
+        let assigned =
+            if listen == daemon.default_listen() { std::env::var(LISTEN_VARIABLE).ok() } else { None };
         Self::start_as(daemon.name(), name, assigned.as_deref().unwrap_or(listen))
     }
 

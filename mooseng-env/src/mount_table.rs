@@ -71,8 +71,8 @@ pub(crate) fn parse(line: &[u8]) -> Option<Entry> {
 pub fn unescape(mut field: &[u8]) -> PathBuf {
     let mut path = Vec::new();
     while let Some((&byte, rest)) = field.split_first() {
-        let digits = rest.get(..3).filter(|_| byte == b'\\').and_then(|digits| str::from_utf8(digits).ok());
-        let escaped = digits.and_then(|digits| u8::from_str_radix(digits, 8).ok());
+        let digits = if byte == b'\\' { rest.get(..3) } else { None };
+        let escaped = digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok());
         path.push(escaped.unwrap_or(byte));
         field = if escaped.is_some() { &rest[3..] } else { rest };
     }

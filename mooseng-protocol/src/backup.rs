@@ -3,12 +3,12 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use hmac::Mac as _;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 
 use crate::pb;
-use crate::principal::{PrincipalKey, finish, hmac};
+use crate::principal::PrincipalKey;
+use crate::sha256::Hmac;
 
 /// The first bytes of an archive.
 pub const MAGIC: &[u8; 8] = b"MNGBACK1";
@@ -72,16 +72,16 @@ impl BackupKey {
     /// Derives it from the cluster key.
     #[must_use]
     pub fn new(cluster: &[u8; 32]) -> Self {
-        Self(PrincipalKey::new(&finish(hmac(b"MooseNG backups 1").chain_update(cluster))))
+        Self(PrincipalKey::new(&Hmac::new(b"MooseNG backups 1").chain_update(cluster).finish()))
     }
 
     /// Returns the secret for which a chunkserver sends this archive.
     #[must_use]
     pub fn secret(&self, id: &str) -> Bytes {
-        Bytes::copy_from_slice(&finish(self.0.mac().chain_update(b"read").chain_update(id)))
+        Bytes::copy_from_slice(&self.0.mac().chain_update(b"read").chain_update(id).finish())
     }
 
-    fn signer(&self, body_hash: &[u8]) -> hmac::Hmac<sha2::Sha256> {
+    fn signer(&self, body_hash: &[u8]) -> Hmac {
         self.0.mac().chain_update(b"sign").chain_update(body_hash)
     }
 
@@ -90,7 +90,7 @@ impl BackupKey {
     pub fn record(&self, message: &impl Message) -> Bytes {
         let body = message.encode_to_vec();
         let body_hash = hash(&body);
-        let signature = finish(self.signer(&body_hash));
+        let signature = self.signer(&body_hash).finish();
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes();
         [&length[..], &checksum(&signature, &body_hash), &signature, &body].concat().into()
     }
@@ -125,7 +125,7 @@ pub fn read_record<M: Message + Default>(
     if checksum(signature, &body_hash) != stored {
         return Err(ArchiveError::Damaged("a checksum is wrong"));
     }
-    if key.is_some_and(|key| key.signer(&body_hash).verify_slice(signature).is_err()) {
+    if key.is_some_and(|key| !key.signer(&body_hash).matches(signature)) {
         return Err(ArchiveError::Foreign);
     }
     M::decode(Bytes::from(body)).map_err(|_| ArchiveError::Damaged("a record is malformed"))

@@ -129,7 +129,10 @@ impl From<Attributes> for pb::Attr {
             flags: attr.flags.raw().into(),
             blocks: attr.allocated().map(|_| attr.blocks()),
             // Released clients refuse a class together with blocks.
-            class: attr.class.filter(|_| attr.allocated.is_none()).map_or(0, |class| class.raw().into()),
+            class: match attr.class {
+                Some(class) if attr.allocated.is_none() => class.raw().into(),
+                _ => 0,
+            },
         }
     }
 }

@@ -2,7 +2,6 @@
 //! end in their own CRC have the same CRC.
 
 use mooseng_types::BLOCK_SIZE;
-use sha2::{Digest as _, Sha256};
 
 /// The digest of a section, which is a block or a part of one.
 pub type Digest = [u8; 32];
@@ -16,5 +15,5 @@ pub const SECTIONS_MAX: usize = 64;
 #[must_use]
 pub fn of_section(section: &[u8]) -> Digest {
     static HOLE: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
-    if HOLE.starts_with(section) { ZEROS } else { Sha256::digest(section).into() }
+    if HOLE.starts_with(section) { ZEROS } else { crate::sha256::digest(section) }
 }

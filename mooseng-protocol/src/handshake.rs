@@ -41,9 +41,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hmac::{Hmac, Mac as _};
-use sha2::Sha256;
-
 pub use self::acceptor::{Acceptor, HandshakeStep, Proven};
 pub use self::caller::{AwaitingChallenge, AwaitingWelcome, Caller, CallerStep};
 pub(crate) use self::dial::untrusted;
@@ -55,6 +52,7 @@ pub use self::verifier::Verifier;
 
 use crate::net::Socket;
 use crate::principal::PrincipalKey;
+use crate::sha256::Hmac;
 use crate::tls::Identity;
 
 #[expect(deprecated, reason = "re-exports deprecated names")]
@@ -104,7 +102,7 @@ fn transcript(
     channel: &Channel,
     nonce: &Nonce,
     messages: &[&[u8]],
-) -> Hmac<Sha256> {
+) -> Hmac {
     let mut mac = match &channel.binding {
         None => key.mac().chain_update(labels[0]),
         Some(binding) => key.mac().chain_update(labels[1]).chain_update(binding),

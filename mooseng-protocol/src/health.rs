@@ -15,9 +15,10 @@ mod nodes;
 mod paths;
 mod probes;
 mod repair;
+mod reports;
 mod unfit;
 
-pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missing_voters, reported_chunks};
+pub use self::cells::{add_chunks, add_reports, cell_path, missing_voters};
 #[doc(hidden)]
 pub use self::completeness::Completeness;
 pub use self::conditions::{CONDITIONS, Condition, condition};
@@ -30,6 +31,7 @@ pub use self::nodes::is_disk_full;
 pub use self::nodes::is_scrub_overdue;
 #[doc(hidden)]
 pub use self::probes::ProbeSeries;
+pub use self::reports::{leading_report, reported_chunks};
 
 use crate::{pb, schema};
 
@@ -131,8 +133,11 @@ pub fn findings_with(replies: &Replies<'_>, totals: Option<&schema::ChunkHealthR
         action: finding.action.clone(),
         ..Finding::new(&finding.id, Severity::error_if(finding.is_error), finding.message.clone())
     }));
-    let classes = replies.classes.filter(|_| !status.servers.iter().any(is_awaited));
-    found.extend(classes.iter().flat_map(|reply| &reply.classes).flat_map(data::class));
+    if let Some(reply) = replies.classes
+        && !status.servers.iter().any(is_awaited)
+    {
+        found.extend(reply.classes.iter().flat_map(data::class));
+    }
     found.extend(replies.chunks.into_iter().flat_map(data::chunks));
     found.extend(totals.into_iter().flat_map(repair::findings));
     found.extend(replies.chunks.into_iter().flat_map(data::clients));

@@ -18,19 +18,18 @@ mod tests;
 mod token;
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac as _};
 use prost::Message as _;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::agreement::{self, EphemeralPrivateKey, X25519};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::SystemRandom;
 use ring::signature::{self, ED25519, Ed25519KeyPair, KeyPair as _};
-use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 pub use self::token::{JoinToken, ParseTokenError, Roles, TOKEN_PREFIX};
 
-use crate::principal::{Keyring, Role, finish, hmac};
+use crate::principal::{Keyring, Role};
+use crate::sha256::Hmac;
 use crate::status::CallError;
 use crate::tls::Request;
 use crate::token::TokenKey;
@@ -85,7 +84,7 @@ impl Applicant {
         };
         let offer = offer.encode_to_vec();
         let request = pb::JoinClusterRequest {
-            mac: Bytes::copy_from_slice(&finish(offer_mac(token, &offer))),
+            mac: Bytes::copy_from_slice(&offer_mac(token, &offer).finish()),
             signature: Bytes::copy_from_slice(node_key.sign(&signed(&offer)).as_ref()),
             offer: offer.into(),
         };
@@ -181,11 +180,11 @@ impl<'a> Issuer<'a> {
         let allowed = Roles::from_bits(offer.allowed).ok_or_else(malformed)?;
         let wanted = Roles::from_bits(offer.wanted).ok_or_else(malformed)?;
         let token = self.token(offer.token, allowed);
-        offer_mac(&token, &request.offer).verify_slice(&request.mac).map_err(|_| {
-            reject(
+        if !offer_mac(&token, &request.offer).matches(&request.mac) {
+            return Err(reject(
                 "this cluster did not issue the token: create one with `mooseng cluster token` on a master",
-            )
-        })?;
+            ));
+        }
         let node_key = <[u8; 32]>::try_from(&offer.node_key[..]).map_err(|_| malformed())?;
         signature::UnparsedPublicKey::new(&ED25519, node_key)
             .verify(&signed(&request.offer), &request.signature)
@@ -202,12 +201,12 @@ impl<'a> Issuer<'a> {
         if (1..nodes.len()).any(|at| nodes[..at].contains(&nodes[at])) {
             return Err(reject("each role needs its own key pair"));
         }
-        let all_keys = Sha256::new().chain_update(node_key).chain_update(nodes.concat());
+        let all_keys = crate::sha256::digest_all(&[&node_key, &nodes.concat()]);
         Ok(Application {
             token,
             wanted,
             host: offer.host,
-            node_key: if requests.is_empty() { node_key } else { all_keys.finalize().into() },
+            node_key: if requests.is_empty() { node_key } else { all_keys },
             requests,
             renews: offer.renew,
             certified: Roles::from_bits(offer.certified),
@@ -253,8 +252,8 @@ impl<'a> Issuer<'a> {
     }
 }
 
-fn offer_mac(token: &JoinToken, offer: &[u8]) -> Hmac<Sha256> {
-    hmac(token.secret()).chain_update(OFFER_LABEL).chain_update(offer)
+fn offer_mac(token: &JoinToken, offer: &[u8]) -> Hmac {
+    Hmac::new(token.secret()).chain_update(OFFER_LABEL).chain_update(offer)
 }
 
 fn signed(offer: &[u8]) -> Vec<u8> {

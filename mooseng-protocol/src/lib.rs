@@ -57,6 +57,7 @@ pub mod rpc_metrics;
 pub mod s3;
 #[doc(hidden)]
 pub mod schema;
+mod sha256;
 pub mod status;
 pub mod tls;
 pub mod token;

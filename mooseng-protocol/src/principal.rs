@@ -15,13 +15,12 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use hmac::{Hmac, KeyInit as _, Mac as _};
-use sha2::Sha256;
 use zeroize::Zeroizing;
 
 use crate::pb;
 pub use crate::role::Role;
 use crate::rpc;
+use crate::sha256::Hmac;
 use crate::status::CallError;
 
 const SALT: &[u8; 20] = b"MooseNG principals 1";
@@ -182,8 +181,8 @@ impl PrincipalKey {
         &self.0
     }
 
-    pub(crate) fn mac(&self) -> Hmac<Sha256> {
-        hmac(&self.0[..])
+    pub(crate) fn mac(&self) -> Hmac {
+        Hmac::new(&self.0[..])
     }
 }
 
@@ -208,10 +207,10 @@ impl Keyring {
     /// Derives the role keys from the cluster key.
     #[must_use]
     pub fn derive(cluster: &[u8; 32]) -> Self {
-        let secret = Zeroizing::new(finish(hmac(SALT).chain_update(cluster)));
+        let secret = Zeroizing::new(Hmac::new(SALT).chain_update(cluster).finish());
         let key = |role: Role| {
-            let mac = hmac(&secret[..]).chain_update(role.name()).chain_update([1]);
-            PrincipalKey(Zeroizing::new(finish(mac)))
+            let mac = Hmac::new(&secret[..]).chain_update(role.name()).chain_update([1]);
+            PrincipalKey(Zeroizing::new(mac.finish()))
         };
         Self {
             client: key(Role::Client),
@@ -245,19 +244,6 @@ impl Keyring {
             Role::Admin => &self.admin,
         }
     }
-}
-
-/// HMAC-SHA-256 under a key.
-pub(crate) fn hmac(key: &[u8]) -> Hmac<Sha256> {
-    // A key of any length is valid for HMAC (RFC 2104), so the other arm is never taken.
-    match Hmac::new_from_slice(key) {
-        Ok(mac) => mac,
-        Err(error) => unreachable!("{error}"),
-    }
-}
-
-pub(crate) fn finish(mac: Hmac<Sha256>) -> [u8; 32] {
-    mac.finalize().into_bytes().into()
 }
 
 #[cfg(test)]

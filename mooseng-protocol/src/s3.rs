@@ -1,8 +1,6 @@
 //! What masters, S3 gateways and the command line agree on (docs/design/s3.md).
 
-use hmac::Mac as _;
-
-use crate::principal::{finish, hmac};
+use crate::sha256::Hmac;
 
 /// Stands for the whole file system in place of an export's name.
 pub const WHOLE: &str = "/";
@@ -30,20 +28,20 @@ pub fn is_gateway_session(name: &str) -> bool {
     name.contains(SESSION_MARK) && !name.contains(['/', ' ']) && has_port
 }
 
-fn gateway_mac(cluster_key: &[u8; 32]) -> impl hmac::Mac<OutputSize = sha2::digest::consts::U32> {
-    hmac(cluster_key).chain_update(b"MooseNG S3 gateway 1")
+fn gateway_mac(cluster_key: &[u8; 32]) -> Hmac {
+    Hmac::new(cluster_key).chain_update(b"MooseNG S3 gateway 1")
 }
 
 /// Derives the key with which a client proves that it is a gateway.
 #[must_use]
 pub fn gateway_key(cluster_key: &[u8; 32]) -> [u8; 32] {
-    gateway_mac(cluster_key).finalize().into_bytes().into()
+    gateway_mac(cluster_key).finish()
 }
 
 /// Compares bytes with that key in constant time.
 #[must_use]
 pub fn is_gateway_key(cluster_key: &[u8; 32], bytes: &[u8]) -> bool {
-    gateway_mac(cluster_key).verify_slice(bytes).is_ok()
+    gateway_mac(cluster_key).matches(bytes)
 }
 
 /// Returns a key's id as clients state it.
@@ -55,8 +53,8 @@ pub fn access_key(id: u64) -> String {
 /// Derives a key's secret.
 #[must_use]
 pub fn secret(cluster_key: &[u8; 32], id: u64, created_ns: i64) -> String {
-    let mac = hmac(cluster_key).chain_update(b"MooseNG S3 key 1").chain_update(id.to_be_bytes());
-    let digest = finish(mac.chain_update(created_ns.to_be_bytes()));
+    let mac = Hmac::new(cluster_key).chain_update(b"MooseNG S3 key 1").chain_update(id.to_be_bytes());
+    let digest = mac.chain_update(created_ns.to_be_bytes()).finish();
     hex_simd::encode_to_string(&digest[..20], hex_simd::AsciiCase::Lower)
 }
 

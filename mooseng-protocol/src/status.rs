@@ -181,7 +181,8 @@ impl CallError {
         match reply.failure() {
             pb::Failure::Refusal => Self::Refused(FsError::from_code(reply.refusal)),
             pb::Failure::NotLeader => {
-                Self::NotLeader { leader: Some(reply.leader_address).filter(|address| !address.is_empty()) }
+                let leader = if reply.leader_address.is_empty() { None } else { Some(reply.leader_address) };
+                Self::NotLeader { leader }
             }
             pb::Failure::Rejected if !reply.denied.is_empty() => {
                 Self::Denied { reason: reply.denied, message: reply.message }
@@ -196,7 +197,7 @@ impl CallError {
             }
             pb::Failure::Chunk => {
                 let fault = reply.chunk.unwrap_or_default();
-                let server = Some(fault.server).filter(|server| *server != 0).map(ServerId::from_raw);
+                let server = (fault.server != 0).then(|| ServerId::from_raw(fault.server));
                 Self::Chunk { server, cause: ChunkCause::from_code(fault.cause), message: reply.message }
             }
             pb::Failure::Unavailable | pb::Failure::Unknown => Self::Unavailable { message: reply.message },

@@ -7,7 +7,9 @@
 //! - [`NodeTls`]: the current state of one node, and the `rustls` configurations that follow from it.
 
 mod admission;
+mod anchor;
 mod authority;
+mod certificate;
 mod config;
 mod error;
 mod file;
@@ -17,11 +19,13 @@ mod key;
 mod node;
 mod pem;
 mod policy;
+mod provider;
 #[doc(hidden)]
 pub mod record;
 mod refusal;
 mod remedy;
 mod signatures;
+mod subject;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -33,10 +37,11 @@ use mooseng_types::TimeNs;
 
 pub use self::admission::{Peer, admit, continues_in_plaintext, readmit};
 pub use self::authority::{Authority, AuthorityInfo};
+pub use self::certificate::{Chain, Fingerprint, NodeId, fingerprint};
 pub use self::config::unverified_client_config;
 pub use self::error::PkiError;
 pub use self::file::{IdentityFile, read_authorities, read_pem, write_authorities};
-pub use self::identity::{Chain, Fingerprint, Identity, NodeId, Subject, fingerprint, shared_key_of};
+pub use self::identity::Identity;
 pub use self::key::{NodeKey, Request};
 pub use self::node::{NodeOptions, NodeTls, Update};
 pub use self::pem::certificates_pem;
@@ -44,6 +49,7 @@ pub use self::policy::{ExportRule, Policy, PolicyVersion, parse_network};
 pub use self::refusal::{Refusal, Rejection};
 #[doc(hidden)]
 pub use self::remedy::{REPLACE, expiry_remedy};
+pub use self::subject::{Subject, shared_key_of};
 pub use crate::net::{ALPN_FRAMES, ALPN_GRPC};
 
 #[expect(deprecated, reason = "re-exports deprecated names")]

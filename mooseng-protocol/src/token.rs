@@ -22,11 +22,9 @@
 //! All fields are little-endian. The version fences late writers, because a copy refuses a version below its own. The
 //! expiry only limits the value of a stolen token, and may be hours away.
 
-use hmac::Mac as _;
+use crate::sha256::Hmac;
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
 use zeroize::Zeroizing;
-
-use crate::principal::{finish, hmac};
 
 /// Bytes of an encoded token.
 pub const TOKEN_SIZE: usize = 56;
@@ -141,7 +139,7 @@ impl TokenKey {
     /// The keys of a node that has the cluster key. They verify both kinds of token, and sign with the cluster key.
     #[must_use]
     pub fn new(secret: &[u8; 32]) -> Self {
-        let derived = Zeroizing::new(finish(hmac(TOKEN_KEY_LABEL).chain_update(secret)));
+        let derived = Zeroizing::new(Hmac::new(TOKEN_KEY_LABEL).chain_update(secret).finish());
         Self { cluster: Some(Zeroizing::new(*secret)), derived, signs_with_derived: false }
     }
 
@@ -223,7 +221,7 @@ impl TokenKey {
             (BY_CLUSTER_KEY, self.bytes())
         };
         out[3] = signer;
-        let mac = hmac(key).chain_update(&out[..SIGNED]).finalize().into_bytes();
+        let mac = Hmac::new(key).chain_update(&out[..SIGNED]).finish();
         out[SIGNED..].copy_from_slice(&mac[..TOKEN_SIZE - SIGNED]);
         out
     }
@@ -235,8 +233,10 @@ impl TokenKey {
             BY_TOKEN_KEY => &self.derived,
             _ => self.cluster.as_ref().ok_or(TokenError::Superseded)?,
         };
-        let mac = hmac(&key[..]).chain_update(&bytes[..SIGNED]);
-        mac.verify_truncated_left(&bytes[SIGNED..]).map_err(|_| TokenError::Forged)?;
+        let mac = Hmac::new(&key[..]).chain_update(&bytes[..SIGNED]);
+        if !mac.starts_with(&bytes[SIGNED..]) {
+            return Err(TokenError::Forged);
+        }
         Ok(bytes)
     }
 
@@ -417,7 +417,7 @@ mod tests {
     fn resigned(key: &TokenKey, token: &Token, start: [u8; 4]) -> [u8; TOKEN_SIZE] {
         let mut bytes = key.sign(token);
         bytes[..4].copy_from_slice(&start);
-        let mac = hmac(key.bytes()).chain_update(&bytes[..SIGNED]).finalize().into_bytes();
+        let mac = Hmac::new(key.bytes()).chain_update(&bytes[..SIGNED]).finish();
         bytes[SIGNED..].copy_from_slice(&mac[..TOKEN_SIZE - SIGNED]);
         bytes
     }

@@ -54,12 +54,10 @@ impl Address {
         let (host, port) = split(text.trim()).map_err(wrong)?;
         let port = match port {
             None => default_port,
-            Some(port) => {
-                let digits = Some(port).filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
-                digits
-                    .and_then(|port| port.parse().ok())
-                    .ok_or_else(|| wrong("a port is a number up to 65535"))?
-            }
+            Some(text) => match text.parse() {
+                Ok(port) if text.bytes().all(|byte| byte.is_ascii_digit()) => port,
+                _ => return Err(wrong("a port is a number up to 65535")),
+            },
         };
         Ok(Self { host: canonical_host(host).map_err(wrong)?, port })
     }

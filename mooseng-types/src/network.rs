@@ -84,8 +84,11 @@ impl Addresses {
         };
         let network = address(network)?;
         let width = width(network);
-        let bits = mask.parse().ok().filter(|_| mask.bytes().all(|digit| digit.is_ascii_digit()));
-        let bits = bits.or_else(|| netmask(mask).filter(|_| network.is_ipv4()));
+        let bits = match mask.parse() {
+            Ok(bits) if mask.bytes().all(|digit| digit.is_ascii_digit()) => Some(bits),
+            _ if network.is_ipv4() => netmask(mask),
+            _ => None,
+        };
         let bits = bits.filter(|bits| *bits <= width).ok_or_else(|| {
             format!(
                 "{mask:?} is not a valid prefix length: use 0 to {width} bits, or a netmask as 255.255.0.0"

@@ -185,7 +185,8 @@ impl<'a> Value<'a> {
         let Some(word) = self.word() else { return self.deserialize_any(visitor) };
         let invalid =
             |problem: &str| Error::custom(format_args!("{:?} is invalid ({problem})", shorten(word)));
-        let number = match (self.whole_number().filter(|_| !self.needs_unit), self.unit) {
+        let plain_number = if self.needs_unit { None } else { self.whole_number() };
+        let number = match (plain_number, self.unit) {
             (Some(number), _) => number,
             (None, Some(unit)) => unit.convert(word).map_err(|problem| invalid(&problem))?.into(),
             (None, None) => return Err(invalid("give a whole number")),

@@ -10,10 +10,8 @@
 //!
 //! The label differs from those of the handshake, so neither proof can stand in for the other.
 
-use hmac::{Hmac, Mac as _};
-use sha2::Sha256;
-
-use crate::principal::{Keyring, PrincipalKey, Role, finish};
+use crate::principal::{Keyring, PrincipalKey, Role};
+use crate::sha256::Hmac;
 
 const FORMAT: &str = "mng1";
 const LABEL: &[u8; 8] = b"MNG1grpc";
@@ -58,7 +56,7 @@ pub enum BearerError {
 #[must_use]
 pub fn issue(key: &PrincipalKey, expiry_unix_s: u64, method: Option<&str>) -> String {
     let claims = format!("{FORMAT}.{expiry_unix_s}.{}", method.unwrap_or(ALL_METHODS));
-    let digits = hex_simd::encode_to_string(finish(mac(key, &claims)), hex_simd::AsciiCase::Lower);
+    let digits = hex_simd::encode_to_string(mac(key, &claims).finish(), hex_simd::AsciiCase::Lower);
     format!("{claims}.{digits}")
 }
 
@@ -71,7 +69,7 @@ pub fn verify(
 ) -> Result<(), BearerError> {
     let token = Token::parse(header.ok_or(BearerError::Missing)?).ok_or(BearerError::Malformed)?;
     // The comparison takes constant time.
-    let has_signed = |role: &Role| mac(keys.of(*role), token.claims).verify_slice(&token.mac).is_ok();
+    let has_signed = |role: &Role| mac(keys.of(*role), token.claims).matches(&token.mac);
     match Role::ALL.into_iter().find(has_signed) {
         None => Err(BearerError::Forged),
         Some(role) if role != Role::Admin => Err(BearerError::WrongRole(role)),
@@ -107,7 +105,7 @@ impl<'a> Token<'a> {
     }
 }
 
-fn mac(key: &PrincipalKey, claims: &str) -> Hmac<Sha256> {
+fn mac(key: &PrincipalKey, claims: &str) -> Hmac {
     key.mac().chain_update(LABEL).chain_update(claims)
 }
 

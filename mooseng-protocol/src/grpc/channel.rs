@@ -19,13 +19,13 @@ pub(super) async fn over(socket: Arc<Socket>) -> io::Result<Channel> {
     let endpoint =
         Endpoint::from_shared(format!("http://{}", socket.peer_address()?)).map_err(io::Error::other)?;
     let stream = LinkStream::new(Link::new(socket), Bytes::new())?;
-    endpoint.connect_with_connector(Once(Some(stream))).await.map_err(io::Error::other)
+    endpoint.connect_with_connector(SingleUseConnector(Some(stream))).await.map_err(io::Error::other)
 }
 
 /// A connector that has one connection.
-struct Once(Option<LinkStream>);
+struct SingleUseConnector(Option<LinkStream>);
 
-impl Service<Uri> for Once {
+impl Service<Uri> for SingleUseConnector {
     type Response = TokioIo<LinkStream>;
     type Error = io::Error;
     type Future = Ready<io::Result<Self::Response>>;

@@ -18,7 +18,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use super::bearer;
 use super::channel;
-use super::codec::{Raw, error_in};
+use super::codec::{RawCodec, error_in};
 use super::method::Method;
 use super::relay::{CELL_HEADER, now_unix_s};
 use crate::frame::BODY_MAX;
@@ -138,7 +138,7 @@ impl Client {
         }
         let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(BODY_MAX);
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(grpc.unary(request, path, Raw).await?.into_inner())
+        Ok(grpc.unary(request, path, RawCodec).await?.into_inner())
     }
 }
 

@@ -182,12 +182,13 @@ impl Backend for Relay {
 pub(super) fn cell_of(headers: &http::HeaderMap) -> Result<u16, Status> {
     let mut values = headers.get_all(CELL_HEADER).iter();
     let Some(value) = values.next() else { return Ok(0) };
-    let cell = value.to_str().ok().and_then(|text| text.parse().ok()).filter(|_| values.next().is_none());
-    cell.ok_or_else(|| {
-        Status::invalid_argument(format!(
+    let cell = value.to_str().ok().and_then(|text| text.parse().ok());
+    match cell {
+        Some(cell) if values.next().is_none() => Ok(cell),
+        _ => Err(Status::invalid_argument(format!(
             "{CELL_HEADER} must be the number of one cell: see mooseng cell list"
-        ))
-    })
+        ))),
+    }
 }
 
 /// The wall clock, by which tokens expire.

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
 use tonic_reflection::server::Builder;
 
-use super::codec::{Raw, status_of};
+use super::codec::{RawCodec, status_of};
 use super::method::Method;
 use crate::DESCRIPTORS;
 use crate::frame::BODY_MAX;
@@ -101,7 +101,7 @@ impl Service<http::Request<Body>> for Router {
         };
         let admitted = self.backend.admit(method, &request);
         Box::pin(async move {
-            let mut grpc = Grpc::new(Raw).max_decoding_message_size(BODY_MAX);
+            let mut grpc = Grpc::new(RawCodec).max_decoding_message_size(BODY_MAX);
             Ok(match admitted {
                 Ok(handler) => grpc.unary(Call(Some(handler)), request).await,
                 Err(status) => status.into_http(),

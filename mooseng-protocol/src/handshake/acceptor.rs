@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hmac::Mac as _;
 use prost::Message as _;
 
 use super::{ACCEPTOR_LABELS, CALLER_LABELS, Channel, HANDSHAKE_MAX, Nonce, transcript};
-use crate::principal::{Keyring, Principal, PrincipalKey, finish};
+use crate::principal::{Keyring, Principal, PrincipalKey};
 use crate::rpc::Rpc as _;
 use crate::status::CallError;
 use crate::tls::{Peer, Refusal};
@@ -108,7 +107,9 @@ impl Acceptor {
                 let mac = transcript(&key, CALLER_LABELS, &self.channel, &self.nonce, &[&received.bytes]);
                 let proof = pb::Proof::decode(body.clone()).unwrap_or_default();
                 // The comparison takes constant time.
-                mac.verify_slice(&proof.mac).map_err(|_| reject(UNPROVEN))?;
+                if !mac.matches(&proof.mac) {
+                    return Err(reject(UNPROVEN));
+                }
                 Ok(self.proven(*received, Some(key)))
             }
             _ => Err(reject("a connection begins with a hello and a proof")),
@@ -158,8 +159,10 @@ impl ReceivedHello {
             );
             return Err(CallError::Rejected { message });
         }
-        let principal = Principal::of(&hello).filter(|_| hello.nonce.len() == size_of::<Nonce>());
-        let principal = principal.ok_or_else(|| reject("the hello names no role, or has no nonce"))?;
+        let principal = match Principal::of(&hello) {
+            Some(principal) if hello.nonce.len() == size_of::<Nonce>() => principal,
+            _ => return Err(reject("the hello names no role, or has no nonce")),
+        };
         Ok(Self { hello, bytes: body.clone(), principal })
     }
 }
@@ -210,7 +213,7 @@ impl Proven {
     pub fn welcome(&self, reply: &pb::HelloReply) -> pb::Welcome {
         let reply: Bytes = reply.encode_to_vec().into();
         let messages = [&self.received.bytes[..], &reply];
-        let mac = |key| finish(transcript(key, ACCEPTOR_LABELS, &self.channel, &self.nonce, &messages));
+        let mac = |key| transcript(key, ACCEPTOR_LABELS, &self.channel, &self.nonce, &messages).finish();
         let mac = self.key.as_ref().map(|key| Bytes::copy_from_slice(&mac(key))).unwrap_or_default();
         pb::Welcome { reply, mac }
     }

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hmac::Mac as _;
 use prost::Message as _;
 
 use super::{ACCEPTOR_LABELS, CALLER_LABELS, Channel, Endpoint, Nonce, transcript};
 use crate::paths::{Paths, Segments};
 use crate::pb;
-use crate::principal::{PrincipalKey, Role, finish};
+use crate::principal::{PrincipalKey, Role};
 use crate::schema::ServerAddresses;
 use crate::status::CallError;
 use crate::tls::NodeTls;
@@ -225,7 +224,7 @@ impl AwaitingWelcome {
     #[must_use]
     pub fn proof(&self) -> pb::Proof {
         let mac = transcript(&self.key, CALLER_LABELS, &self.channel, &self.nonce, &[&self.hello]);
-        pb::Proof { mac: Bytes::copy_from_slice(&finish(mac)) }
+        pb::Proof { mac: Bytes::copy_from_slice(&mac.finish()) }
     }
 
     /// Verifies the Welcome and returns the peer's reply.
@@ -237,7 +236,9 @@ impl AwaitingWelcome {
             &self.nonce,
             &[&self.hello, &welcome.reply],
         );
-        mac.verify_slice(&welcome.mac).map_err(|_| reject(UNPROVEN))?;
+        if !mac.matches(&welcome.mac) {
+            return Err(reject(UNPROVEN));
+        }
         read_reply(&welcome.reply)
     }
 }

@@ -54,7 +54,10 @@ impl Dial {
         }
         let caller = &own;
         let has_certificate = || caller.node().is_some_and(|node| node.valid_identity(tls::now()).is_some());
-        if let Some(node) = caller.node().filter(|_| caller.key.is_none() && !has_certificate()) {
+        if let Some(node) = caller.node()
+            && caller.key.is_none()
+            && !has_certificate()
+        {
             // Another process may have renewed the file.
             drop(node.reload());
         }
@@ -78,7 +81,7 @@ impl Dial {
 
     /// The key with which the current attempt authenticates; `None` if it presents the certificate.
     pub(crate) fn key(&self) -> Option<&crate::principal::PrincipalKey> {
-        self.caller.key.as_ref().filter(|_| self.attempt != Attempt::Certificate)
+        if self.attempt == Attempt::Certificate { None } else { self.caller.key.as_ref() }
     }
 
     /// Verifies the server after the TLS handshake, for a protocol without a Hello.
@@ -105,14 +108,19 @@ impl Dial {
         let mut hello = pb::Hello { epoch, ..self.caller.hello.clone() };
         if let Some(node) = self.caller.node() {
             hello.policy = node.policy().map(|policy| policy.version().into());
-            if let Some(policy) = node.policy().filter(|_| self.caller.server == Role::Master) {
+            if let Some(policy) = node.policy()
+                && self.caller.server == Role::Master
+            {
                 hello.policy_record = tls::record::digest(policy.message());
             }
             if let Some(session) = socket.tls() {
                 let verified = node.verify_server(&session.peer_certificates, self.caller.server, tls::now());
                 channel.certificate = verified.map_err(|refusal| untrusted(socket, &refusal))?;
                 let is_due = self.attempt == Attempt::Key || node.renewal_due(tls::now());
-                if let Some(host) = self.caller.enrol_as.as_ref().filter(|_| is_due && self.caller.enrols()) {
+                if let Some(host) = &self.caller.enrol_as
+                    && is_due
+                    && self.caller.enrols()
+                {
                     let failed =
                         |error| CallError::Unavailable { message: format!("request a certificate: {error}") };
                     hello.certificate_request = Some(node.key().request(host).map_err(failed)?);

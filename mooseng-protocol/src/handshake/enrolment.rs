@@ -39,7 +39,10 @@ impl Registrar {
         reply: &mut pb::HelloReply,
         now: TimeNs,
     ) -> Result<(), CallError> {
-        let Some(policy) = node.policy().filter(|_| admitted.peer.tls) else { return Ok(()) };
+        if !admitted.peer.tls {
+            return Ok(());
+        }
+        let Some(policy) = node.policy() else { return Ok(()) };
         // The policy that a machine gets when it joins has no record.
         let lacks_record = admitted.peer.role == Role::Chunkserver
             && hello.policy_record.is_empty()
@@ -55,8 +58,10 @@ impl Registrar {
             reply.token_key = Bytes::copy_from_slice(self.token_key.derived());
         }
         // A master issues its own certificate.
-        let request = hello.certificate_request.as_ref().filter(|_| admitted.peer.role != Role::Master);
-        let Some(request) = request else { return Ok(()) };
+        if admitted.peer.role == Role::Master {
+            return Ok(());
+        }
+        let Some(request) = &hello.certificate_request else { return Ok(()) };
         let Some(authority) = self.trusted_authority(node) else { return Ok(()) };
         let rejected =
             |error: PkiError| CallError::Rejected { message: format!("certificate request: {error}") };

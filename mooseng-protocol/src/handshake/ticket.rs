@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
-use sha2::{Digest as _, Sha256};
 
 use super::Nonce;
+use crate::sha256;
 use crate::tls::Peer;
 
 /// The callers of the calls that are connecting, which the relay bounds. The keys are digests of the tickets, so the
@@ -21,7 +21,7 @@ pub(crate) struct Ticket(pub(crate) Nonce);
 impl Ticket {
     /// `nonce` must be unpredictable.
     pub(crate) fn issue(nonce: Nonce, caller: Peer) -> Self {
-        callers().insert(Sha256::digest(nonce).into(), caller);
+        callers().insert(sha256::digest(&nonce), caller);
         Self(nonce)
     }
 }
@@ -34,7 +34,7 @@ impl Drop for Ticket {
 
 /// Returns the admitted gRPC caller for which this process's gateway sent a Hello with `nonce`, at most once.
 pub(crate) fn redeem(nonce: &[u8]) -> Option<Peer> {
-    callers().remove(&<[u8; 32]>::from(Sha256::digest(nonce)))
+    callers().remove(&sha256::digest(nonce))
 }
 
 fn callers() -> MutexGuard<'static, BTreeMap<[u8; 32], Peer>> {

@@ -2,23 +2,9 @@
 
 use prost::Message as _;
 
+use super::reports::{leading_report, reported_chunks};
 use super::{Finding, Member, Mirror, Severity, data, repair};
 use crate::{pb, schema};
-
-/// An older report counts as none. Leaders send two a second.
-const REPORT_AGE_MAX_MS: u64 = 3000;
-
-/// Returns a cell's report if it is recent, which shows that the cell has a leader.
-#[must_use]
-pub fn leading_report(cell: &pb::CellInfo) -> Option<&pb::CellReport> {
-    cell.report.as_ref().filter(|_| cell.report_age_ms.is_some_and(|age| age <= REPORT_AGE_MAX_MS))
-}
-
-/// Returns the chunk totals in a cell's report if it is recent.
-#[must_use]
-pub fn reported_chunks(cell: &pb::CellInfo) -> Option<pb::ChunkHealthReply> {
-    pb::ChunkHealthReply::decode(leading_report(cell)?.chunk_health.clone()?).ok()
-}
 
 /// Returns the path of a cell's root directory.
 #[must_use]
@@ -87,18 +73,19 @@ pub(super) fn cells(map: &pb::CellMap) -> Vec<Finding> {
     let named = |cell: &pb::CellInfo| {
         let id = cell.cell;
         let path = String::from_utf8_lossy(cell_path(map, cell)).into_owned();
-        let lag = leading_report(cell).and_then(|_| Mirror::of(map, cell)?.finding());
-        let shared = leading_report(cell).and(Member::of(map, cell)).map(|member| member.findings());
-        problems(cell)
-            .into_iter()
-            .chain(sole_voter(map, cell))
-            .chain(lag)
-            .chain(shared.unwrap_or_default())
-            .map(move |problem| Finding {
-                message: format!("cell {id} ({path}): {}", problem.message),
-                command: problem.command.replace("--cell CELL", &format!("--cell {id}")),
-                ..problem
-            })
+        let mut found = problems(cell);
+        found.extend(sole_voter(map, cell));
+        if leading_report(cell).is_some() {
+            found.extend(Mirror::of(map, cell).and_then(|mirror| mirror.finding()));
+            if let Some(member) = Member::of(map, cell) {
+                found.extend(member.findings());
+            }
+        }
+        found.into_iter().map(move |problem| Finding {
+            message: format!("cell {id} ({path}): {}", problem.message),
+            command: problem.command.replace("--cell CELL", &format!("--cell {id}")),
+            ..problem
+        })
     };
     map.cells.iter().filter(|cell| cell.cell != 0).flat_map(named).collect()
 }
@@ -107,7 +94,10 @@ pub(super) fn cells(map: &pb::CellMap) -> Vec<Finding> {
 fn sole_voter(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Finding> {
     leading_report(cell).filter(|report| report.epoch > 1)?;
     let mut voters = cell.masters.iter().filter(|master| master.voter);
-    let sole = voters.next().filter(|_| voters.next().is_none())?;
+    let sole = voters.next()?;
+    if voters.next().is_some() {
+        return None;
+    }
     let mut all = map.cells.iter().filter(|cell| cell.cell == 0).flat_map(|root| &root.masters);
     let other = all.find(|master| {
         master.number != sole.number && (cell.region.is_empty() || master.region == cell.region)

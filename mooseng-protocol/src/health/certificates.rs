@@ -51,15 +51,17 @@ pub(super) fn certificates(summary: &pb::SecuritySummary, now_ns: i64) -> Vec<Fi
             ));
             unnamed = unnamed.saturating_sub(1);
         }
-        found.extend(
-            (unnamed > 0).then(|| Finding::warning(id, format!("{unnamed} more certificates are {state}"))),
-        );
+        if unnamed > 0 {
+            found.push(Finding::warning(id, format!("{unnamed} more certificates are {state}")));
+        }
     }
     if let Some(expires_ns) = summary.authority_expires_ns {
         let left_s = TimeNs::from_raw(expires_ns).seconds_since(now);
         let severity = Severity::error_if(left_s < AUTHORITY_ERROR_S);
         let message = format!("the certificate authority {}", when(expires_ns));
-        found.extend((left_s < AUTHORITY_WARNING_S).then(|| Finding::new("CA_EXPIRING", severity, message)));
+        if left_s < AUTHORITY_WARNING_S {
+            found.push(Finding::new("CA_EXPIRING", severity, message));
+        }
     }
     found
 }

@@ -5,8 +5,13 @@ use crate::schema::{ChunkHealthReply, RefusedClone, RepairObstacle, StuckChunks}
 
 pub(super) fn findings(totals: &ChunkHealthReply) -> Vec<Finding> {
     // While the leader counts, it does not know all servers that could help.
-    let stuck = totals.stuck.iter().filter(|_| !totals.provisional).map(stuck);
-    stuck.chain(on_one_host(totals)).chain(totals.clones.iter().map(clone)).collect()
+    let stuck_repairs = if totals.provisional { &[][..] } else { &totals.stuck };
+    stuck_repairs
+        .iter()
+        .map(stuck)
+        .chain(on_one_host(totals))
+        .chain(totals.clones.iter().map(clone))
+        .collect()
 }
 
 fn on_one_host(totals: &ChunkHealthReply) -> Option<Finding> {

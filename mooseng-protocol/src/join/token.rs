@@ -2,12 +2,11 @@
 
 use std::fmt;
 
-use hmac::Mac as _;
 use mooseng_types::address::{self, MASTER_PORT};
 use zeroize::Zeroizing;
 
 use crate::pb;
-use crate::principal::{PrincipalKey, Role, finish};
+use crate::principal::{PrincipalKey, Role};
 
 /// The start of every token.
 pub const TOKEN_PREFIX: &str = "mng1-";
@@ -121,7 +120,7 @@ impl JoinToken {
     #[must_use]
     pub fn derive(admin_key: &PrincipalKey, id: u64, roles: Roles, masters: Vec<String>) -> Self {
         let mac = admin_key.mac().chain_update(SECRET_LABEL).chain_update(id.to_be_bytes());
-        let full = Zeroizing::new(finish(mac.chain_update([roles.0])));
+        let full = Zeroizing::new(mac.chain_update([roles.0]).finish());
         Self { id, roles, masters, secret: Zeroizing::new(std::array::from_fn(|at| full[at])) }
     }
 

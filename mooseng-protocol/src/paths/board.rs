@@ -33,7 +33,7 @@ pub struct Reporter {
 }
 
 #[derive(Debug)]
-struct Listed {
+struct ListedServer {
     addresses: ServerAddresses,
     /// The version in which it appeared, changed or returned.
     version: u64,
@@ -46,7 +46,7 @@ struct Listed {
 pub struct Board {
     version: u64,
     /// By first address.
-    servers: BTreeMap<String, Listed>,
+    servers: BTreeMap<String, ListedServer>,
     /// With the time of their arrival.
     reports: BTreeMap<Reporter, (Vec<PathProblem>, Duration)>,
 }
@@ -120,7 +120,7 @@ impl Board {
         self.servers.retain(|_, listed| is_recent(listed.heard, now));
         if self.servers.len() < SERVERS_MAX {
             self.version += 1;
-            let listed = Listed { addresses, version: self.version, heard_since: now, heard: now };
+            let listed = ListedServer { addresses, version: self.version, heard_since: now, heard: now };
             self.servers.insert(listed.addresses.first.clone(), listed);
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::names::Resolver;
 use super::path::AddressKind;
-use super::table::{Called, PathTable};
+use super::table::{CalledServer, PathTable};
 use crate::schema::{AddressFault, PathFault, PathProblem, PathProblemKind};
 
 /// The most problems that a node reports.
@@ -35,7 +35,7 @@ impl PathTable {
     fn problem_with(
         &self,
         first: &str,
-        called: &Called,
+        called: &CalledServer,
         resolver: &mut dyn Resolver,
         now: Duration,
     ) -> Option<PathProblem> {

@@ -45,7 +45,7 @@ pub enum Advice {
 
 /// A server that this node has called.
 #[derive(Debug)]
-pub(super) struct Called {
+pub(super) struct CalledServer {
     role: Role,
     /// The result of the last probe.
     pub(super) diagnosis: Diagnosis,
@@ -58,7 +58,7 @@ pub(super) struct Called {
     pub(super) faulty_since: Option<Duration>,
 }
 
-impl Called {
+impl CalledServer {
     fn want_probe(&mut self, now: Duration) {
         let earliest = self.probed.map_or(now, |probed| now.max(probed + PROBE_INTERVAL));
         self.probe_due = Some(self.probe_due.map_or(earliest, |due| due.min(earliest)));
@@ -76,7 +76,7 @@ pub struct PathTable {
     pub(super) own: Option<ServerAddresses>,
     /// What the masters have stated, and when. A master that has just started knows little, so nothing is removed.
     directory: BTreeMap<String, (ServerAddresses, Duration)>,
-    pub(super) called: BTreeMap<String, Called>,
+    pub(super) called: BTreeMap<String, CalledServer>,
     /// Whether this node has ever called beyond its loopback interface.
     pub(super) uses_network: bool,
 }
@@ -192,7 +192,7 @@ impl PathTable {
                 return;
             }
         }
-        let called = self.called.entry(first.to_owned()).or_insert_with(|| Called {
+        let called = self.called.entry(first.to_owned()).or_insert_with(|| CalledServer {
             role,
             diagnosis: Diagnosis::new(),
             avoided: BTreeSet::new(),
@@ -243,7 +243,7 @@ impl PathTable {
 
     /// Returns the server whose probe is most overdue. [`PathTable::record`] must follow.
     pub fn begin_probe(&mut self, running: &BTreeSet<String>, now: Duration) -> Option<(String, Role)> {
-        let is_due = |called: &Called| called.probe_due.is_some_and(|due| due <= now);
+        let is_due = |called: &CalledServer| called.probe_due.is_some_and(|due| due <= now);
         let due =
             self.called.iter_mut().filter(|(first, called)| is_due(called) && !running.contains(*first));
         let (first, called) = due.min_by_key(|(_, called)| called.probe_due)?;

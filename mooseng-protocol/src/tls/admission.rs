@@ -5,9 +5,10 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::identity::{Identity, shared_key_of};
+use super::identity::Identity;
 use super::policy::Policy;
 use super::refusal::Refusal;
+use super::subject::shared_key_of;
 use crate::pb::{SharedKey, TlsMode};
 use crate::role::Role;
 

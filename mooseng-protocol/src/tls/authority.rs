@@ -4,18 +4,19 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hmac::Mac as _;
 use mooseng_types::{ClusterId, TimeNs};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use zeroize::Zeroizing;
 
+use super::anchor::Anchor;
+use super::certificate::{Chain, Fingerprint, fingerprint, parse};
 use super::error::{PkiError, invalid};
-use super::identity::{CLOCK_SKEW_S, Chain, Fingerprint, Subject, fingerprint, parse};
+use super::identity::CLOCK_SKEW_S;
 use super::key::{NodeKey, Request, random};
-use super::trust::Anchor;
+use super::subject::Subject;
 use super::x509::{Draft, Party, Profile};
-use crate::principal::{finish, hmac};
 use crate::role::Role;
+use crate::sha256::Hmac;
 
 /// The lifetime of a generated CA: 30 years. It is replaced by rotation, not by expiry.
 const LIFETIME_S: i64 = 30 * 365 * 86_400;
@@ -225,8 +226,8 @@ pub(super) fn decrypt(label: &[u8], cluster_key: &[u8; 32], sealed: &[u8]) -> Op
 
 /// HKDF with a salt of its own, so that neither a role key nor a chunk token reveals it.
 fn sealing_key(label: &[u8], cluster_key: &[u8; 32]) -> Result<LessSafeKey, PkiError> {
-    let secret = Zeroizing::new(finish(hmac(label).chain_update(cluster_key)));
-    let key = Zeroizing::new(finish(hmac(&secret[..]).chain_update([1])));
+    let secret = Zeroizing::new(Hmac::new(label).chain_update(cluster_key).finish());
+    let key = Zeroizing::new(Hmac::new(&secret[..]).chain_update([1]).finish());
     UnboundKey::new(&AES_256_GCM, &key[..])
         .map(LessSafeKey::new)
         .map_err(|_| invalid("AES-256 is unavailable"))

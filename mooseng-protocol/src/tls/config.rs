@@ -1,14 +1,11 @@
 //! The `rustls` configurations: TLS 1.3 only, with MooseNG's verifiers and session resumption.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_types::TimeNs;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::cipher_suite::{
-    TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
-};
 use rustls::crypto::ring::kx_group::X25519;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -21,6 +18,7 @@ use rustls::{
 };
 
 use super::key::NodeKey;
+use super::provider::{has_aes_instructions, provider};
 use super::refusal::Refusal;
 use super::trust::Trust;
 use super::x509::{Draft, Party, Profile};
@@ -31,33 +29,6 @@ use crate::role::Role;
 const TICKETS_MAX: usize = 2048;
 /// 9999-12-31, which RFC 5280 reserves for "no expiry".
 const NO_EXPIRY_S: i64 = 253_402_300_799;
-
-/// The algorithms. They are constant, so all nodes of a process share them.
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-        let mut cipher_suites =
-            vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
-        if !has_aes_instructions() {
-            cipher_suites.rotate_right(1);
-        }
-        #[expect(
-            deprecated,
-            reason = "it lacks post-quantum key exchange, for which aws-lc-rs would be needed"
-        )]
-        let ring = ring::default_provider();
-        Arc::new(CryptoProvider { cipher_suites, ..ring })
-    });
-    Arc::clone(&PROVIDER)
-}
-
-fn has_aes_instructions() -> bool {
-    #[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
-    return std::arch::is_x86_feature_detected!("aes");
-    #[cfg(target_arch = "aarch64")]
-    return std::arch::is_aarch64_feature_detected!("aes");
-    #[cfg(not(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64")))]
-    return false;
-}
 
 /// A configuration that accepts any server. The caller must authenticate the server by other means, and bind that to
 /// the TLS exporter.

@@ -10,11 +10,12 @@ use prost::Message as _;
 use zeroize::Zeroizing;
 
 use super::REPLACE;
+use super::anchor::Anchor;
+use super::certificate::Chain;
 use super::error::{PkiError, invalid};
-use super::identity::{Chain, Identity};
+use super::identity::Identity;
 use super::key::{NodeKey, random};
 use super::pem;
-use super::trust::Anchor;
 use crate::pb;
 use crate::token::TokenKey;
 

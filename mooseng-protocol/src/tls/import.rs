@@ -6,10 +6,11 @@ use bytes::Bytes;
 use mooseng_types::{ClusterId, TimeNs};
 
 use super::authority::{Authority, CERTIFICATE_BYTES_MAX};
+use super::certificate::parse;
 use super::error::{PkiError, invalid};
-use super::identity::{Subject, parse};
 use super::key::{NodeKey, Request};
 use super::pem;
+use super::subject::Subject;
 use crate::pb::SharedKey;
 use crate::role::Role;
 

@@ -17,8 +17,8 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer as _;
 use zeroize::Zeroizing;
 
+use super::certificate::NodeId;
 use super::error::{PkiError, invalid};
-use super::identity::NodeId;
 use super::pem::Block;
 use crate::pb;
 

@@ -13,14 +13,16 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::admission::{self, Peer};
+use super::anchor::Anchor;
+use super::certificate::Chain;
 use super::config;
 use super::error::{PkiError, invalid};
 use super::file::{IdentityFile, read_authorities};
-use super::identity::{Chain, Identity};
+use super::identity::Identity;
 use super::key::NodeKey;
 use super::policy::{Policy, PolicyVersion};
 use super::refusal::Refusal;
-use super::trust::{Anchor, Trust};
+use super::trust::Trust;
 use crate::net::{ALPN_FRAMES, ALPN_GRPC};
 use crate::pb;
 use crate::role::Role;
@@ -206,9 +208,11 @@ impl NodeTls {
     /// Makes renewal due if the certificate does not name this host. Only the first call counts, because the CA's name
     /// constraints may exclude the host.
     pub(crate) fn expect_host(&self, host: &str) {
-        let lacks_host =
-            |chain: &Chain| chain.first().is_some_and(|own| super::x509::names_host(own, host) == Ok(false));
-        self.misnamed.get_or_init(|| Some(self.chain()).filter(lacks_host));
+        self.misnamed.get_or_init(|| {
+            let chain = self.chain();
+            let lacks_host = chain.first().is_some_and(|own| super::x509::names_host(own, host) == Ok(false));
+            lacks_host.then_some(chain)
+        });
     }
 
     /// Whether the certificate is still that of the node's former address.
@@ -252,7 +256,9 @@ impl NodeTls {
     /// Writes the identity file if the last attempt failed, for example because the disk was full.
     pub fn store_again(&self) {
         let mut is_unstored = self.changing.lock();
-        if let Some(path) = self.options.file.as_deref().filter(|_| *is_unstored) {
+        if let Some(path) = &self.options.file
+            && *is_unstored
+        {
             *is_unstored = self.snapshot().state.store(path, super::now()).is_err();
         }
     }
@@ -267,7 +273,9 @@ impl NodeTls {
         if !edit(&mut state)? {
             return Ok(false);
         }
-        if let Some(path) = self.options.file.as_deref().filter(|_| store) {
+        if let Some(path) = &self.options.file
+            && store
+        {
             let stored = state.store(path, super::now()).inspect_err(|error| {
                 tracing::warn!(
                     "{error}; the certificate and the security policy are current only until a restart"
@@ -425,7 +433,7 @@ impl State {
             self.chain = Chain::new();
             self.identity = None;
         }
-        let token_key = token_key.filter(|_| replaced || self.token_key.is_none());
+        let token_key = if replaced || self.token_key.is_none() { token_key } else { None };
         self.apply(Update { chain, policy, token_key }, now)
     }
 

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net};
 
+use super::anchor::Anchor;
+use super::certificate::{Fingerprint, NodeId};
 use super::error::{PkiError, invalid};
-use super::identity::{Fingerprint, NodeId};
-use super::trust::Anchor;
 use crate::pb::{self, SharedKey, TlsMode};
 
 /// Orders policies. The default precedes all of them.

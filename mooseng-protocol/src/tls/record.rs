@@ -9,11 +9,13 @@ use bytes::Bytes;
 use mooseng_types::{ClusterId, TimeNs};
 use prost::Message as _;
 
+use super::anchor::Anchor;
 use super::authority::{Authority, decrypt, encrypt};
+use super::certificate::fingerprint;
 use super::error::{PkiError, invalid};
-use super::identity::{Identity, Subject, fingerprint};
+use super::identity::Identity;
 use super::key::{NodeKey, Request};
-use super::trust::Anchor;
+use super::subject::Subject;
 use crate::pb;
 use crate::role::Role;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustls::{AlertDescription, CertificateError};
 
 use super::REPLACE;
-use super::identity::key_name;
+use super::subject::key_name;
 use crate::pb::SharedKey;
 use crate::role::Role;
 

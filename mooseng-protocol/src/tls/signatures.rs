@@ -10,25 +10,31 @@ use std::sync::{Arc, LazyLock};
 use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm};
-use sha2::{Digest as _, Sha256};
 
-use super::config::provider;
+use super::provider::provider;
+use crate::sha256;
 
 /// The signatures per generation. Twice as many are kept at most.
 const GENERATION_MAX: usize = 16_384;
 
 /// An algorithm, with the digests of the inputs that it has accepted: the current generation, and the one before.
 #[derive(Debug)]
-struct Remembering {
+struct CachingVerifier {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
     valid: Mutex<[HashSet<[u8; 32]>; 2]>,
 }
 
-impl SignatureVerificationAlgorithm for Remembering {
+impl SignatureVerificationAlgorithm for CachingVerifier {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        let add = |hash: Sha256, part: &[u8]| hash.chain_update(part.len().to_le_bytes()).chain_update(part);
-        let digest: [u8; 32] =
-            [key, message, signature].into_iter().fold(Sha256::new(), add).finalize().into();
+        let length = |part: &[u8]| part.len().to_le_bytes();
+        let digest = sha256::digest_all(&[
+            &length(key),
+            key,
+            &length(message),
+            message,
+            &length(signature),
+            signature,
+        ]);
         let valid = || self.valid.lock();
         if !valid().iter().any(|generation| generation.contains(&digest)) {
             self.algorithm.verify_signature(key, message, signature)?;
@@ -52,9 +58,9 @@ impl SignatureVerificationAlgorithm for Remembering {
 
 /// Returns the algorithms for verifying certificate chains.
 pub(super) fn provider_for_chains() -> Arc<CryptoProvider> {
-    static ALGORITHMS: LazyLock<Vec<Remembering>> = LazyLock::new(|| {
+    static ALGORITHMS: LazyLock<Vec<CachingVerifier>> = LazyLock::new(|| {
         let all = provider().signature_verification_algorithms.all.iter();
-        all.map(|&algorithm| Remembering { algorithm, valid: Mutex::default() }).collect()
+        all.map(|&algorithm| CachingVerifier { algorithm, valid: Mutex::default() }).collect()
     });
     static ALL: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>> = LazyLock::new(|| {
         ALGORITHMS.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect()
@@ -94,7 +100,7 @@ mod tests {
     #[test]
     fn only_the_same_valid_input_is_not_checked_again() {
         static COUNTING: Counting = Counting(AtomicUsize::new(0));
-        let verifier = Remembering { algorithm: &COUNTING, valid: Mutex::default() };
+        let verifier = CachingVerifier { algorithm: &COUNTING, valid: Mutex::default() };
         let check = |key: &str, message: &str, signature: &str| {
             let is_valid =
                 verifier.verify_signature(key.as_bytes(), message.as_bytes(), signature.as_bytes()).is_ok();

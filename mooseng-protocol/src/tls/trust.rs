@@ -1,83 +1,16 @@
-//! Verification of certificate chains. `webpki` checks paths, signatures and validity. No I/O.
+//! Verification of a peer's certificate against the policy and the pinned CAs. No I/O.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use mooseng_types::{ClusterId, TimeNs};
-use rustls::RootCertStore;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
+use rustls::pki_types::CertificateDer;
 
-use super::identity::{Fingerprint, Identity, fingerprint, parse};
+use super::anchor::{Anchor, first_anchor};
+use super::identity::Identity;
 use super::policy::Policy;
 use super::refusal::Refusal;
-use super::signatures::provider_for_chains;
 use crate::pb::SharedKey;
 use crate::role::Role;
-
-/// A node's certificate, its CA with 5 issuers and 4 cross certificates, and some room.
-const CHAIN_LENGTH_MAX: usize = 16;
-/// How long before its start a certificate is accepted, so that a clock that is behind the issuer's locks no node out.
-/// It equals the default lifetime: a clock that is further ahead already takes all certificates for expired.
-const NOT_BEFORE_TOLERANCE_S: u64 = 90 * 24 * 3600;
-
-/// A trusted CA.
-#[derive(Clone, Debug)]
-pub(super) struct Anchor {
-    fingerprint: Fingerprint,
-    /// Every node is also a TLS client, so this verifies servers too. The role decides who may serve.
-    verifier: Arc<dyn ClientCertVerifier>,
-}
-
-impl Anchor {
-    /// `None` if `der` is not a certificate.
-    pub(super) fn new(der: &[u8]) -> Option<Self> {
-        let mut roots = RootCertStore::empty();
-        roots.add(der.into()).ok()?;
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider_for_chains())
-            .build()
-            .ok()?;
-        Some(Self { fingerprint: fingerprint(der), verifier })
-    }
-
-    pub(super) fn fingerprint(&self) -> Fingerprint {
-        self.fingerprint
-    }
-
-    pub(super) fn verify(&self, chain: &[CertificateDer<'_>], now: TimeNs) -> Result<(), Refusal> {
-        let (leaf, rest) =
-            chain.split_first().filter(|_| chain.len() <= CHAIN_LENGTH_MAX).ok_or(Refusal::Malformed)?;
-        let start = parse(leaf)
-            .map(|certificate| TimeNs::from_timespec(certificate.validity().not_before.timestamp(), 0));
-        let start = start.ok().filter(|start| start.seconds_since(now) <= NOT_BEFORE_TOLERANCE_S);
-        let now = start.map_or(now, |start| start.max(now));
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds_since(TimeNs::default())));
-        let Err(error) = self.verifier.verify_client_cert(leaf, rest, now) else { return Ok(()) };
-        // `webpki` reports the most specific failure of any path that it tried, which may be an irrelevant one.
-        Err(match Refusal::of_tls(&error) {
-            Some(refusal @ (Refusal::Expired | Refusal::NotYetValid)) => refusal,
-            _ => Refusal::UnknownAuthority,
-        })
-    }
-}
-
-/// Returns the first anchor to which the chain leads.
-fn first_anchor(
-    anchors: &[Anchor],
-    chain: &[CertificateDer<'_>],
-    now: TimeNs,
-) -> Result<Fingerprint, Refusal> {
-    let mut refusal = Refusal::UnknownAuthority;
-    for anchor in anchors {
-        match anchor.verify(chain, now) {
-            Ok(()) => return Ok(anchor.fingerprint),
-            Err(Refusal::UnknownAuthority) => {}
-            Err(other) => refusal = other,
-        }
-    }
-    Err(refusal)
-}
 
 /// What a node verifies its peers against.
 #[derive(Clone, Debug, Default)]

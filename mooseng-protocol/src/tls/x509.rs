@@ -27,9 +27,10 @@ use x509_cert::{Certificate, Version};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
+use super::certificate::NodeId;
 use super::error::PkiError;
-use super::identity::{NodeId, Subject};
 use super::key::{NodeKey, random};
+use super::subject::Subject;
 use crate::role::Role;
 
 /// `ub-common-name` of RFC 5280.

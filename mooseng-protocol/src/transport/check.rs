@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::FrameStream;
 use super::exchange::knows_paths;
-use super::probe::{self, Passed, STEP_TIMEOUT, describe};
+use super::probe::{self, ProbedConnection, STEP_TIMEOUT, describe};
 use crate::frame::Header;
 use crate::handshake::Caller;
 use crate::limits::ECHO_BYTES_MAX;
@@ -107,7 +107,7 @@ fn open(
     paths: &[Path],
     check: &mut PathCheck,
     diagnosis: &mut Diagnosis,
-) -> Option<Passed> {
+) -> Option<ProbedConnection> {
     let mut connection = None;
     let mut detail = String::new();
     let found = diagnose(paths, &[], &mut |path| match probe::test(first, path, caller, &mut || true) {
@@ -134,8 +134,8 @@ fn open(
     connection
 }
 
-fn measure(passed: Passed, depth: Depth, check: &mut PathCheck) -> Result<(), CallError> {
-    let Passed { mut stream, reply, round_trip } = passed;
+fn measure(passed: ProbedConnection, depth: Depth, check: &mut PathCheck) -> Result<(), CallError> {
+    let ProbedConnection { mut stream, reply, round_trip } = passed;
     check.round_trip_us = Some(micros(round_trip));
     if !knows_paths(&reply) {
         check.detail = "it runs an earlier release, so only the connection was tested".into();

@@ -34,7 +34,7 @@ pub fn echo(request: EchoRequest, wall_ns: i64) -> Result<EchoReply, CallError> 
 }
 
 /// A connection that has passed the test.
-pub(super) struct Passed {
+pub(super) struct ProbedConnection {
     pub(super) stream: FrameStream,
     pub(super) reply: pb::HelloReply,
     /// How long TCP took to connect.
@@ -53,7 +53,7 @@ pub(super) fn test(
     path: &Path,
     caller: &Caller,
     keep_waiting: &mut dyn FnMut() -> bool,
-) -> Result<Passed, Failed> {
+) -> Result<ProbedConnection, Failed> {
     let mut passed =
         open(first, path, caller, &mut WaitLimit { timeout: STEP_TIMEOUT, slice: SLICE, keep_waiting })?;
     if !knows_paths(&passed.reply) {
@@ -78,7 +78,12 @@ pub(super) fn test(
     Ok(passed)
 }
 
-fn open(first: &str, path: &Path, caller: &Caller, limit: &mut WaitLimit<'_>) -> Result<Passed, Failed> {
+fn open(
+    first: &str,
+    path: &Path,
+    caller: &Caller,
+    limit: &mut WaitLimit<'_>,
+) -> Result<ProbedConnection, Failed> {
     let mut dial = Dial::new(caller).map_err(|error| handshake_failure(&error))?;
     loop {
         let began = Instant::now();
@@ -92,7 +97,7 @@ fn open(first: &str, path: &Path, caller: &Caller, limit: &mut WaitLimit<'_>) ->
         })?;
         let round_trip = began.elapsed();
         match FrameStream::open_on(socket, first, path, caller, &mut dial, limit) {
-            Ok((stream, reply)) => return Ok(Passed { stream, reply, round_trip }),
+            Ok((stream, reply)) => return Ok(ProbedConnection { stream, reply, round_trip }),
             Err(error) => dial.retry(first, error).map_err(|error| handshake_failure(&error))?,
         }
     }

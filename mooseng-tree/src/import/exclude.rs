@@ -1,111 +1,35 @@
 //! `--exclude`: the patterns of the objects that a pass leaves alone, on both sides.
 
+mod glob;
+
 use std::path::{Component, Path};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use mooseng_admin::escape;
 
-#[derive(Debug, PartialEq)]
-enum Token {
-    Literal(char),
-    /// `[a-z]`, or with `is_negated` `[!a-z]`. `?` is the negation of nothing.
-    Set {
-        ranges: Vec<(char, char)>,
-        is_negated: bool,
-    },
-    /// `*`: any part of one name.
-    Name,
-    /// `**`: any text.
-    Path,
-    /// `**/`: any number of directories.
-    Directories,
-}
+use self::glob::{Anchor, Glob};
 
 #[derive(Debug)]
 struct Pattern {
     text: String,
-    tokens: Vec<Token>,
+    glob: Glob,
     needs_directory: bool,
     has_matched: AtomicBool,
-}
-
-/// Parses what follows a `[`. Returns the set, and the text after its `]`.
-fn set(text: &[char]) -> Result<(Token, &[char])> {
-    let is_negated = matches!(text.first(), Some('!' | '^'));
-    let mut rest = &text[usize::from(is_negated)..];
-    let mut ranges = Vec::new();
-    loop {
-        let range;
-        (range, rest) = match rest {
-            [']', rest @ ..] if !ranges.is_empty() => return Ok((Token::Set { ranges, is_negated }, rest)),
-            ['[', ':', ..] => anyhow::bail!("write a range such as [0-9] instead of a named class"),
-            [first, '-', last, rest @ ..] if *last != ']' => ((*first, *last), rest),
-            ['\\', only, rest @ ..] | [only, rest @ ..] => ((*only, *only), rest),
-            [] => anyhow::bail!("close the `[` with `]`, or write `\\[`"),
-        };
-        ranges.push(range);
-    }
 }
 
 impl Pattern {
     fn parse(text: &str) -> Result<Self> {
         ensure!(!text.starts_with('!'), "a pattern cannot be negated; write `\\!` for that character");
         let whole = text.strip_suffix("/***").unwrap_or(text).trim_end_matches('/');
-        let anchored = whole.strip_prefix("./").or_else(|| whole.strip_prefix('/'));
-        let names: Vec<&str> =
-            anchored.unwrap_or(whole).split('/').filter(|name| !["", "."].contains(name)).collect();
+        let (anchor, relative) = match whole.strip_prefix("./").or_else(|| whole.strip_prefix('/')) {
+            Some(relative) => (Anchor::Top, relative),
+            None => (Anchor::AnyDirectory, whole),
+        };
+        let names: Vec<&str> = relative.split('/').filter(|name| !["", "."].contains(name)).collect();
         ensure!(!names.is_empty() && !names.contains(&".."), "name something inside the source");
-        let characters: Vec<char> = names.join("/").chars().collect();
-        let mut tokens = Vec::from_iter(anchored.is_none().then_some(Token::Directories));
-        let mut rest = &characters[..];
-        loop {
-            let begins_name = matches!(tokens.last(), None | Some(Token::Literal('/') | Token::Directories));
-            let token;
-            (token, rest) = match rest {
-                [] => break,
-                ['*', '*', '/', rest @ ..] if begins_name => (Token::Directories, rest),
-                ['*', '*', rest @ ..] => (Token::Path, rest),
-                ['*', rest @ ..] => (Token::Name, rest),
-                ['?', rest @ ..] => (Token::Set { ranges: Vec::new(), is_negated: true }, rest),
-                ['[', rest @ ..] => set(rest)?,
-                ['\\', literal, rest @ ..] | [literal, rest @ ..] => (Token::Literal(*literal), rest),
-            };
-            tokens.push(token);
-        }
-        Ok(Self { text: text.into(), tokens, needs_directory: whole != text, has_matched: false.into() })
-    }
-
-    /// Takes a time of the two lengths' product, because it tracks all prefixes of the path that the tokens so far match.
-    fn matches(&self, path: &[char]) -> bool {
-        let mut ends = vec![false; path.len() + 1];
-        ends[0] = true;
-        for token in &self.tokens {
-            // Whether the earlier tokens end just before this character, and anywhere before it.
-            let mut previous = ends[0];
-            let mut any = ends[0];
-            ends[0] &= matches!(token, Token::Name | Token::Path | Token::Directories);
-            for (at, &character) in path.iter().enumerate() {
-                let here = ends[at + 1];
-                ends[at + 1] = match token {
-                    Token::Literal(literal) => previous && character == *literal,
-                    Token::Set { ranges, is_negated } => {
-                        let is_listed =
-                            ranges.iter().any(|(first, last)| (*first..=*last).contains(&character));
-                        previous && character != '/' && is_listed != *is_negated
-                    }
-                    Token::Name => here || (ends[at] && character != '/'),
-                    Token::Path => here || any,
-                    Token::Directories => here || (any && character == '/'),
-                };
-                previous = here;
-                any = any || here;
-            }
-            if !ends.contains(&true) {
-                return false;
-            }
-        }
-        ends[path.len()]
+        let glob = Glob::new(&names.join("/"), anchor)?;
+        Ok(Self { text: text.into(), glob, needs_directory: whole != text, has_matched: false.into() })
     }
 }
 
@@ -131,14 +55,20 @@ impl Excluded {
         }
         let names = path.components().filter(|part| *part != Component::CurDir);
         let names: Vec<_> = names.map(|name| name.as_os_str().to_string_lossy()).collect();
-        let path: Vec<char> = names.join("/").chars().collect();
-        let matching = self.0.iter().filter(|pattern| {
-            !path.is_empty() && (is_directory || !pattern.needs_directory) && pattern.matches(&path)
-        });
-        matching.fold(false, |_, pattern| {
-            pattern.has_matched.store(true, Ordering::Relaxed);
-            true
-        })
+        let path = names.join("/");
+        if path.is_empty() {
+            return false;
+        }
+
+        // Every pattern is tried, so that `unused` names none that would have matched.
+        let mut is_excluded = false;
+        for pattern in &self.0 {
+            if (is_directory || !pattern.needs_directory) && pattern.glob.matches(&path) {
+                pattern.has_matched.store(true, Ordering::Relaxed);
+                is_excluded = true;
+            }
+        }
+        is_excluded
     }
 
     /// Whether a directory is excluded, or is inside one that is.
@@ -180,6 +110,10 @@ mod tests {
             ("?[0-9x][!a]", "é1b axb", "a1a a/1b 1b"),
             (r"\*[]-]", "*] *-", "a]"),
             ("*", "a .b", "./"),
+            ("{a,b}", "{a,b}", "a b"),
+            ("a?", "aé a日 a.", "a aéé"),
+            ("a[!à-ü]b", "a日b axb", "aéb a/b"),
+            ("a[/x]b", "axb", "a/b ab"),
         ] {
             let excluded = parse(pattern).unwrap();
             let has = |path: &str| excluded.has(&Path::new(".").join(path), path.ends_with('/'));

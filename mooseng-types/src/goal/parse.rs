@@ -225,9 +225,12 @@ impl<'a> Parser<'a> {
     fn item(&mut self, labels: &mut BTreeSet<Label>) -> Result<bool, GoalError> {
         let first = self.label("[ or a label")?;
         let letter = first.letter();
-        let Some(from) = letter.filter(|_| self.takes(b'-')) else {
-            labels.insert(first);
-            return Ok(letter.is_none());
+        let from = match letter {
+            Some(from) if self.takes(b'-') => from,
+            _ => {
+                labels.insert(first);
+                return Ok(letter.is_none());
+            }
         };
         self.peek();
         let at = self.at;

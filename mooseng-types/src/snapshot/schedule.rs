@@ -73,7 +73,9 @@ impl Retention {
                     is_kept = true;
                 }
             }
-            surplus.extend((!is_kept).then_some(number));
+            if !is_kept {
+                surplus.push(number);
+            }
         }
         surplus
     }

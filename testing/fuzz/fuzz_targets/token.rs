@@ -2,12 +2,11 @@
 //! signed chunk token must round-trip.
 #![no_main]
 
-use hmac::{Hmac, KeyInit as _, Mac};
 use libfuzzer_sys::fuzz_target;
 use mooseng_protocol::grpc::bearer::{self, BearerError};
 use mooseng_protocol::principal::Keyring;
 use mooseng_protocol::token::{TOKEN_SIZE, TokenError, TokenKey};
-use sha2::Sha256;
+use ring::hmac;
 
 const SECRET: [u8; 32] = [7; 32];
 const SIGNED: usize = 40;
@@ -16,8 +15,8 @@ const SIGNED: usize = 40;
 fn signed(bytes: &[u8; SIGNED]) -> [u8; TOKEN_SIZE] {
     let mut out = [0; TOKEN_SIZE];
     out[..SIGNED].copy_from_slice(bytes);
-    let mac = Hmac::<Sha256>::new_from_slice(&SECRET).expect("any length is a key").chain_update(bytes);
-    out[SIGNED..].copy_from_slice(&mac.finalize().into_bytes()[..TOKEN_SIZE - SIGNED]);
+    let mac = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &SECRET), bytes);
+    out[SIGNED..].copy_from_slice(&mac.as_ref()[..TOKEN_SIZE - SIGNED]);
     out
 }
 

@@ -16,7 +16,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
 use self::binary::Binary;
 use crate::architecture::Architecture;
@@ -155,7 +155,7 @@ fn list_checksums(files: &[PathBuf]) -> Result<String> {
 }
 
 fn digest(content: &[u8]) -> String {
-    hex_simd::encode_to_string(Sha256::digest(content), hex_simd::AsciiCase::Lower)
+    hex_simd::encode_to_string(digest::digest(&SHA256, content), hex_simd::AsciiCase::Lower)
 }
 
 impl<'a> Dist<'a> {

@@ -18,8 +18,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use ring::digest::{self, SHA256};
 use rustix::fs::{XattrFlags, lgetxattr, llistxattr, setxattr};
-use sha2::{Digest as _, Sha256};
 
 use crate::cluster::{Cluster, Options};
 use crate::status::Status;
@@ -199,7 +199,7 @@ fn describe(path: &Path) -> Result<String> {
     if found.is_symlink() {
         write!(line, " target={}", fs::read_link(path)?.display())?;
     } else if found.is_file() {
-        let digest = Sha256::digest(fs::read(path)?);
+        let digest = digest::digest(&SHA256, &fs::read(path)?);
         write!(line, " sha256={}", hex_simd::encode_to_string(digest, hex_simd::AsciiCase::Lower))?;
     }
     let (mut names, mut value) = ([0; 256], [0; 256]);

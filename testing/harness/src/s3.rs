@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use hmac::{Hmac, KeyInit as _, Mac as _};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{SHA256, digest};
+use ring::hmac;
 
 use crate::cluster::Cluster;
 use crate::shell;
@@ -129,20 +129,22 @@ impl S3 {
         let scope = format!("{day}/us-east-1/s3/aws4_request");
 
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let body_hash = hex(&Sha256::digest(body));
+        let body_hash = hex(digest(&SHA256, body).as_ref());
         let headers = format!("host:{}\nx-amz-content-sha256:{body_hash}\nx-amz-date:{time}\n", self.address);
         let canonical = [method, path, query, &headers, SIGNED_HEADERS, &body_hash].join("\n");
-        let to_sign = ["AWS4-HMAC-SHA256", time, &scope, &hex(&Sha256::digest(canonical))].join("\n");
+        let to_sign =
+            ["AWS4-HMAC-SHA256", time, &scope, &hex(digest(&SHA256, canonical.as_bytes()).as_ref())]
+                .join("\n");
 
-        let key = scope.split('/').try_fold(format!("AWS4{}", self.secret_key).into_bytes(), sign)?;
+        let key = scope.split('/').fold(format!("AWS4{}", self.secret_key).into_bytes(), sign);
         Ok(format!(
             "{headers}authorization:AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={}\n",
             self.access_key,
-            hex(&sign(key, &to_sign)?)
+            hex(&sign(key, &to_sign))
         ))
     }
 }
 
-fn sign(key: Vec<u8>, text: &str) -> Result<Vec<u8>> {
-    Ok(Hmac::<Sha256>::new_from_slice(&key)?.chain_update(text).finalize().into_bytes().to_vec())
+fn sign(key: Vec<u8>, text: &str) -> Vec<u8> {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
 }

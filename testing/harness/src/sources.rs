@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
 use crate::{shell, tree};
 
@@ -42,9 +42,9 @@ fn walk(root: &Path) -> Result<Vec<String>> {
 
 /// Returns a hash of all names and contents.
 pub(crate) fn digest(root: &Path) -> Result<String> {
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     for path in list(root)?.into_iter().filter(|path| root.join(path).is_file()) {
-        hash.update(format!("{} {path}\n", tree::file_hash(&root.join(&path))?));
+        hash.update(format!("{} {path}\n", tree::file_hash(&root.join(&path))?).as_bytes());
     }
-    Ok(hex_simd::encode_to_string(hash.finalize(), hex_simd::AsciiCase::Lower))
+    Ok(hex_simd::encode_to_string(hash.finish(), hex_simd::AsciiCase::Lower))
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
 use crate::random::Random;
 
@@ -94,13 +94,13 @@ pub(crate) fn digest(top: &Path) -> Result<Digest> {
 /// SHA-256 of a file's contents in hexadecimal.
 pub(crate) fn file_hash(path: &Path) -> Result<String> {
     let mut file = File::open(path).with_context(|| format!("open {}", path.display()))?;
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     let mut buffer = vec![0; 1 << 20];
     loop {
         let count = file.read(&mut buffer).with_context(|| format!("read {}", path.display()))?;
         match buffer.get(..count) {
             Some(bytes) if !bytes.is_empty() => hash.update(bytes),
-            _ => return Ok(hex(&hash.finalize())),
+            _ => return Ok(hex(hash.finish().as_ref())),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{self, SHA256};
 
 use crate::random::Random;
 use crate::tree::hex;
@@ -48,7 +48,8 @@ pub(super) fn write(
     midway: impl FnOnce() -> Result<()>,
 ) -> Result<StreamResult> {
     let mut file = File::create(path).with_context(|| format!("create {}", path.display()))?;
-    let (mut random, mut hash, mut stall) = (Random::seeded(seed), Sha256::new(), Duration::ZERO);
+    let (mut random, mut hash, mut stall) =
+        (Random::seeded(seed), digest::Context::new(&SHA256), Duration::ZERO);
     let mut midway = Some(midway);
     for index in 0..mib {
         wait::check_interrupt()?;
@@ -65,13 +66,13 @@ pub(super) fn write(
     }
     let start = Instant::now();
     file.sync_all().with_context(|| format!("fsync {}", path.display()))?;
-    Ok(StreamResult { hash: hex(&hash.finalize()), stall, sync: start.elapsed() })
+    Ok(StreamResult { hash: hex(hash.finish().as_ref()), stall, sync: start.elapsed() })
 }
 
 /// Reads the whole file; `midway` is called after a third of `mib` MiB.
 pub(super) fn read(path: &Path, mib: usize, midway: impl FnOnce() -> Result<()>) -> Result<StreamResult> {
     let mut file = File::open(path).with_context(|| format!("open {}", path.display()))?;
-    let (mut hash, mut stall, mut done) = (Sha256::new(), Duration::ZERO, 0_usize);
+    let (mut hash, mut stall, mut done) = (digest::Context::new(&SHA256), Duration::ZERO, 0_usize);
     let (mut midway, mut buffer) = (Some(midway), vec![0; MIB]);
     loop {
         wait::check_interrupt()?;
@@ -90,7 +91,7 @@ pub(super) fn read(path: &Path, mib: usize, midway: impl FnOnce() -> Result<()>)
     if done != mib * MIB {
         bail!("{}: {done} bytes read, {} written", path.display(), mib * MIB);
     }
-    Ok(StreamResult { hash: hex(&hash.finalize()), stall, sync: Duration::ZERO })
+    Ok(StreamResult { hash: hex(hash.finish().as_ref()), stall, sync: Duration::ZERO })
 }
 
 #[cfg(test)]
