@@ -134,10 +134,7 @@ impl Config {
         }
         config::check_local("listen", &self.listen)?;
         config::warn_if_unreachable(&self.listen, &self.advertise);
-        config::warn_of_unknown_hosts(
-            "advertise",
-            Some(&self.advertise).filter(|address| !address.is_empty()),
-        );
+        config::warn_of_unknown_hosts("advertise", (!self.advertise.is_empty()).then_some(&self.advertise));
         config::warn_of_unknown_hosts("masters", &self.masters);
         Ok(())
     }

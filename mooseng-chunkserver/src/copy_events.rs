@@ -175,7 +175,9 @@ impl CopyEvents {
     /// Records the result of a clone that has only compared. The leader repeats the command if it is dropped.
     pub(crate) fn compared(&self, comparison: &schema::Comparison) {
         self.for_all(|inbox| {
-            inbox.comparisons.extend((inbox.comparisons.len() < COMPARISONS_MAX).then(|| comparison.clone()));
+            if inbox.comparisons.len() < COMPARISONS_MAX {
+                inbox.comparisons.push(comparison.clone());
+            }
             inbox.urgent = true;
         });
     }
@@ -193,7 +195,9 @@ impl CopyEvents {
     /// Records the answer to a `MeasureTail` command.
     pub(crate) fn measured(&self, tail: pb::MeasuredTail) {
         self.for_all(|inbox| {
-            inbox.measured.extend((inbox.measured.len() < DESCRIBED_MAX).then_some(tail));
+            if inbox.measured.len() < DESCRIBED_MAX {
+                inbox.measured.push(tail);
+            }
             inbox.urgent = true;
         });
     }
@@ -201,7 +205,9 @@ impl CopyEvents {
     /// Records the answer to a `DescribeShards` command.
     pub(crate) fn described(&self, shard: pb::DescribedShard) {
         self.for_all(|inbox| {
-            inbox.described.extend((inbox.described.len() < DESCRIBED_MAX).then_some(shard));
+            if inbox.described.len() < DESCRIBED_MAX {
+                inbox.described.push(shard);
+            }
             inbox.urgent = true;
         });
     }

@@ -58,12 +58,12 @@ struct State {
     records: Vec<DiskRecord>,
     locks: Vec<(PathBuf, DirLock)>,
     mount_points: MountPoints,
-    missing: BTreeMap<PathBuf, Missing>,
+    missing: BTreeMap<PathBuf, MissingDisk>,
 }
 
 /// A disk without which the server has started.
 #[derive(Debug)]
-struct Missing {
+struct MissingDisk {
     reason: String,
     /// The disk that was last seen in its directory.
     tried: Option<ClusterId>,
@@ -122,7 +122,7 @@ impl DiskSet {
             },
         };
         tracing::error!(disk = %root.display(), reason, "starting without a disk");
-        self.inner.lock().missing.insert(root.to_owned(), Missing { reason, tried: id });
+        self.inner.lock().missing.insert(root.to_owned(), MissingDisk { reason, tried: id });
         Ok(DiskState::Removed)
     }
 

@@ -40,8 +40,11 @@ pub(crate) fn read_cached<T>(
     length: usize,
     read: impl FnOnce(&[u8]) -> T,
 ) -> Option<T> {
-    let cached = file.fd().filter(|_| file.is_cached(offset, length as u64))?;
-    read_mapped(cached, offset, length, read).inspect(|_| MAPPED_BYTES.add(length as u64))
+    let fd = file.fd()?;
+    if !file.is_cached(offset, length as u64) {
+        return None;
+    }
+    read_mapped(fd, offset, length, read).inspect(|_| MAPPED_BYTES.add(length as u64))
 }
 
 /// Applies `read` to `length` bytes of `file` at `offset`, which must be page-aligned. `read` must access the bytes

@@ -42,7 +42,7 @@ use crate::per_disk::{DISKS_MAX, PerDisk};
 use crate::placement::{self, Space};
 
 pub(crate) use self::disk::backups::BackupDir;
-pub(crate) use arrivals::Arrival;
+pub(crate) use arrivals::FetchedCopy;
 pub(crate) use balance::DiskBalancer;
 pub(crate) use chunk::parallel::{QueuedWrite, whole_blocks};
 pub(crate) use chunk::read::{FileBytes, ReadBytes, ReadRequest, ReadResult};
@@ -145,7 +145,7 @@ impl Store {
             } else if let Err(error) =
                 disk.prepare().and_then(|()| index_disk(disk, &open_copies, &mut index))
             {
-                if disk::anchor::out_of_files(&error) {
+                if disk::errors::out_of_files(&error) {
                     return Err(error);
                 }
                 disk.fail(&error);

@@ -12,7 +12,7 @@ pub(crate) const COPIED_MAX: usize = 256 << 10;
 
 /// Which side failed. Either way the number of bytes sent is unknown, so the connection is unusable.
 #[derive(Debug)]
-pub(crate) enum Failed {
+pub(crate) enum SendError {
     /// The file read failed; `UnexpectedEof` if it is too short.
     File(io::Error),
     /// The send failed; `TimedOut` if the send timeout expired.
@@ -25,30 +25,30 @@ pub(crate) fn send_file(
     file: &dyn DiskFile,
     offset: u64,
     length: usize,
-) -> Result<(), Failed> {
+) -> Result<(), SendError> {
     let mut sent = 0;
     while sent < length {
         let at = offset + sent as u64;
         let rest = length - sent;
         match file.fd().map_or(Ok(None), |fd| socket.send_file(fd, at, rest)) {
-            Ok(Some(0)) => return Err(Failed::File(io::ErrorKind::UnexpectedEof.into())),
+            Ok(Some(0)) => return Err(SendError::File(io::ErrorKind::UnexpectedEof.into())),
             Ok(Some(more)) => sent += more,
             Ok(None) => return copy(socket, file, at, rest),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) if is_of_socket(&error) => return Err(refused(error)),
-            Err(error) => return Err(Failed::File(error)),
+            Err(error) => return Err(SendError::File(error)),
         }
     }
     Ok(())
 }
 
-fn copy(socket: &Socket, file: &dyn DiskFile, offset: u64, length: usize) -> Result<(), Failed> {
+fn copy(socket: &Socket, file: &dyn DiskFile, offset: u64, length: usize) -> Result<(), SendError> {
     let mut socket = socket;
     let mut buffer = vec![0; length.min(COPIED_MAX)];
     let mut sent = 0;
     while sent < length {
         buffer.truncate(length - sent);
-        file.read_exact_at(&mut buffer, offset + sent as u64).map_err(Failed::File)?;
+        file.read_exact_at(&mut buffer, offset + sent as u64).map_err(SendError::File)?;
         socket.write_all(&buffer).map_err(refused)?;
         sent += buffer.len();
     }
@@ -56,10 +56,10 @@ fn copy(socket: &Socket, file: &dyn DiskFile, offset: u64, length: usize) -> Res
 }
 
 /// Classifies a socket error.
-fn refused(error: io::Error) -> Failed {
+fn refused(error: io::Error) -> SendError {
     match error.kind() {
-        io::ErrorKind::WouldBlock => Failed::Socket(io::ErrorKind::TimedOut.into()),
-        _ => Failed::Socket(error),
+        io::ErrorKind::WouldBlock => SendError::Socket(io::ErrorKind::TimedOut.into()),
+        _ => SendError::Socket(error),
     }
 }
 
@@ -114,7 +114,7 @@ mod tests {
         receiver.read_exact(&mut got).unwrap();
         assert!(got == bytes[1_000..2_001_000]);
         let short = thread.join().unwrap();
-        assert!(matches!(&short, Failed::File(error) if error.kind() == io::ErrorKind::UnexpectedEof));
+        assert!(matches!(&short, SendError::File(error) if error.kind() == io::ErrorKind::UnexpectedEof));
     }
 
     #[test]
@@ -140,7 +140,7 @@ mod tests {
             let (receiver, sender) = pair();
             drop(receiver);
             let gone = (0..2).find_map(|_| send_file(&sender, &*file, 0, 8 << 20).err());
-            assert!(matches!(gone, Some(Failed::Socket(_))), "{gone:?}");
+            assert!(matches!(gone, Some(SendError::Socket(_))), "{gone:?}");
         }
     }
 }

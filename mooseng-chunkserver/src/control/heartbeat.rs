@@ -280,7 +280,9 @@ impl HeartbeatState {
             }
         }
         let failed = std::mem::take(&mut self.failed_in_flight);
-        if let Some(subscription) = self.subscription.as_ref().filter(|_| !arrived) {
+        if let Some(subscription) = &self.subscription
+            && !arrived
+        {
             subscription.requeue_failed(failed);
         }
     }

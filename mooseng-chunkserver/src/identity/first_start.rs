@@ -103,7 +103,8 @@ pub(crate) fn preview(disk: &dyn Disk, config: &mut Config) -> Result<(), StartE
     let configured = ClusterId::parse(&config.cluster_id);
     let is_correction =
         configured.zip(server).is_some_and(|(to, server)| is_unused(disk, config, to, server));
-    let cluster = super::choose_cluster(&config.data, known.filter(|_| !is_correction), configured)?;
+    let known = if is_correction { None } else { known };
+    let cluster = super::choose_cluster(&config.data, known, configured)?;
     config.cluster_id = cluster.to_string();
     if server.is_some() { fill_name(disk, config) } else { Ok(()) }
 }

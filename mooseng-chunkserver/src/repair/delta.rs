@@ -109,7 +109,7 @@ impl Delta {
                 None => (only.is_empty(), end),
             };
             let length = end.min(base_end).min(wanted_end).min(command.length) - offset;
-            let source = source.filter(|_| is_wanted);
+            let source = if is_wanted { source } else { None };
             let base_digest = base.is_none().then_some(digest::ZEROS);
             sections.push(Section { length, source, base, digest: digest::ZEROS, base_digest });
             offset += length;
@@ -135,8 +135,8 @@ impl Delta {
         match self.phase {
             Phase::SourceDigests => section.source,
             // Zeros in the source are a change if the base has data there.
-            Phase::BaseDigests if self.compares => base,
-            Phase::BaseDigests => section.source.and(base),
+            Phase::BaseDigests if self.compares || section.source.is_some() => base,
+            Phase::BaseDigests => None,
             Phase::Data => section.source.map(|source| base.unwrap_or(source)),
         }
     }
@@ -221,7 +221,10 @@ impl Delta {
 
     /// Returns the later requests for the same replica, among those for the next `bytes_max` bytes from the source.
     pub(crate) fn following(&self, bytes_max: usize) -> Vec<pb::ReadChunkRequest> {
-        let Some(next) = self.steps.front().filter(|_| !self.reads_base()) else { return Vec::new() };
+        let Some(next) = self.steps.front() else { return Vec::new() };
+        if self.reads_base() {
+            return Vec::new();
+        }
         let mut bytes = 0;
         let remote = self.steps.iter().skip(1).filter(|step| step.replica < self.first_of_base);
         let near = remote.take_while(|step| {

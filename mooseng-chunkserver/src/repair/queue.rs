@@ -136,7 +136,9 @@ impl<O> FetchQueue<O> {
             let is_taken = considered == 1
                 || considered <= CONSIDERED_MAX
                     && self.waiting.get(replica).is_some_and(|queued| joins(&batch, queued));
-            batch.extend(is_taken.then(|| self.waiting.remove_entry(replica)).flatten());
+            if is_taken {
+                batch.extend(self.waiting.remove_entry(replica));
+            }
             !is_taken
         });
         self.running.extend(batch.iter().map(|(replica, _)| *replica));

@@ -68,7 +68,9 @@ impl AuditLog {
         if reply.leader && !reply.follows_root {
             state.is_wanted = reply.policy.is_some();
             state.is_delivered |= sent.is_some();
-            if let Some(id) = sent.filter(|_| !state.is_wanted) {
+            if let Some(id) = sent
+                && !state.is_wanted
+            {
                 state.queue.recorded(id);
             }
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mooseng_env::Clock;
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
@@ -13,10 +14,11 @@ use parking_lot::Mutex;
 
 use crate::control::cell_epochs::CellEpochs;
 use crate::control::epoch::Epoch;
-use crate::runtime::connection::Service;
+use crate::runtime::counters::Counters;
 use crate::runtime::outbox::Reply;
 use crate::service::admin::decode;
 use crate::service::backups::Backups;
+use crate::store::Store;
 
 /// How long a request waits for the previous one. A hung disk thus keeps only one thread.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,18 +42,20 @@ impl BackupService {
 
     pub(crate) fn serve(
         &self,
-        service: &Service,
+        store: &Store,
+        counters: &Counters,
+        clock: &dyn Clock,
         from: &Principal,
         frame: &Frame,
     ) -> Result<Reply, CallError> {
         let busy = || CallError::Unavailable { message: "the disk with the backups does not respond".into() };
         let _turn = self.turn.try_lock_for(TURN_TIMEOUT).ok_or_else(busy)?;
-        let backups = Backups::of(&service.store);
+        let backups = Backups::of(store);
         let body = &frame.body;
         let done = match frame.header.kind {
             pb::ListBackupsRequest::KIND => {
-                let replied_us = service.counters.leader_replied_us.load(Ordering::Relaxed);
-                let age = service.clock.monotonic().saturating_sub(Duration::from_micros(replied_us));
+                let replied_us = counters.leader_replied_us.load(Ordering::Relaxed);
+                let age = clock.monotonic().saturating_sub(Duration::from_micros(replied_us));
                 Ok(Reply::Backups(pb::ListBackupsReply {
                     epoch: self.epoch.highest().max(self.cell_epochs.highest_of_all()),
                     leader_age_ms: (replied_us > 0).then_some(age.as_millis() as u64),

@@ -2,6 +2,7 @@
 //! on the disk's threads. The reader blocks on a full queue, a server-side copy and a change of a disk's state, never on
 //! other disk I/O. Request semantics are in `service/request.rs`.
 
+mod copy;
 mod group;
 mod payload;
 mod service;
@@ -24,9 +25,8 @@ use mooseng_types::{ChunkCause, FsError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 pub(crate) use self::service::Service;
-use crate::runtime::audit::{self};
+use crate::runtime::audit;
 use crate::runtime::backups::BackupService;
-use crate::runtime::copier::{self};
 use crate::runtime::credentials::Credentials;
 use crate::runtime::link_order::{LinkOrder, is_chain_link};
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
@@ -246,7 +246,8 @@ impl Connection {
                 .map(|reply| self.outbox.reply(in_flight, Reply::Restart(reply))));
         }
         if BackupService::takes(frame.header.kind) {
-            let reply = self.service.backups.serve(&self.service, &self.principal, frame);
+            let Service { backups, store, counters, clock, .. } = &*self.service;
+            let reply = backups.serve(store, counters, &**clock, &self.principal, frame);
             return Ok(reply.map(|reply| self.outbox.reply(in_flight, reply)));
         }
         if frame.header.kind == pb::CopyRangeRequest::KIND {
@@ -356,7 +357,7 @@ impl Connection {
         let wait = self.trace.wait();
         let report = || self.outbox.report_progress(in_flight);
         let reply = wait.run(Awaited::Copy, || {
-            copier::copy(&self.service, &mut self.tokens, self.routing, request, &report)
+            copy::serve(&self.service, &mut self.tokens, self.routing, request, &report)
         })?;
         self.outbox.reply(in_flight, Reply::Copy(reply));
         Ok(())

@@ -45,7 +45,7 @@ const RESERVED: usize = 6;
 #[derive(Debug)]
 pub(crate) struct Connections {
     max: usize,
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
     next: AtomicU64,
     stopping: AtomicBool,
     threads: Threads,
@@ -53,7 +53,7 @@ pub(crate) struct Connections {
 
 /// The open connections.
 #[derive(Debug)]
-struct Open {
+struct OpenConnections {
     sockets: HashMap<u64, Arc<Socket>>,
     /// Unauthenticated connections and their sources, oldest first.
     unauthenticated: VecDeque<(u64, IpAddr)>,
@@ -64,7 +64,7 @@ struct Open {
     clients: HashMap<u64, Arc<Outbox>>,
 }
 
-impl Open {
+impl OpenConnections {
     /// Closes up to `count` client connections that have been idle for `timeout`, the longest idle first. With `owner`,
     /// only that principal's.
     fn close_idle(&mut self, now: Duration, timeout: Duration, count: usize, owner: Option<&Principal>) {
@@ -98,7 +98,7 @@ impl Open {
         self.sockets.insert(id, socket);
         self.unauthenticated.push_back((id, source));
         let is_full = self.unauthenticated.len() > unauthenticated_max;
-        let oldest = self.unauthenticated.front().map(|(id, _)| *id).filter(|_| is_full);
+        let oldest = if is_full { self.unauthenticated.front().map(|(id, _)| *id) } else { None };
         let Some(evicted) = self.limiter.begin(source, id).or(oldest) else { return false };
         self.end_handshake(evicted);
         self.shut_down(evicted);
@@ -160,7 +160,7 @@ impl Connections {
         // One source may have half of the unauthenticated connections.
         let limiter = Limiter::new(max, unauthenticated_max(max).div_ceil(2));
         let (sockets, unauthenticated, principals, clients) = Default::default();
-        let open = Mutex::new(Open { sockets, unauthenticated, principals, limiter, clients });
+        let open = Mutex::new(OpenConnections { sockets, unauthenticated, principals, limiter, clients });
         Self { max, open, next, stopping, threads: Threads::default() }
     }
 

@@ -101,7 +101,7 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
         let purge = move || {
             for_job.store.expire_deliveries(now.mono, &disk);
             if disk.failed() {
-                for_job.disk_changes().tend(&disk);
+                for_job.disk_changes().check_offline_disk(&disk);
             } else {
                 disk.purge_quarantine(deletion_time.map_or(0, |time| disk.expiry_time(time)));
             }

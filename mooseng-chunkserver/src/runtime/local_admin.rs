@@ -192,7 +192,7 @@ impl LocalAdmin {
         let overlaps = |other: &&Path| {
             [root, &real].iter().any(|path| path.starts_with(other) || other.starts_with(path))
         };
-        let data = Some(self.config.data.as_path()).filter(|data| data.starts_with(&real));
+        let data = self.config.data.starts_with(&real).then_some(self.config.data.as_path());
         if self.find(root).is_none()
             && let Some(other) = others.map(|other| other.root()).find(overlaps).or(data)
         {

@@ -30,7 +30,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::reply::Reply;
 use crate::store::{FileBytes, StoreError};
-use crate::zero_copy::{COPIED_MAX, Failed};
+use crate::zero_copy::{COPIED_MAX, SendError};
 use mooseng_env::BufferPool;
 
 /// Maximum requests in flight per connection. At the limit the next request is not read.
@@ -412,8 +412,8 @@ impl Outbox {
                 state.unconsumed.push_back(Unconsumed { _bytes: bytes, end, sent: Instant::now() });
                 return Ok(());
             }
-            Err(Failed::Socket(source)) => source,
-            Err(Failed::File(source)) => io::Error::other(bytes.failed(source)),
+            Err(SendError::Socket(source)) => source,
+            Err(SendError::File(source)) => io::Error::other(bytes.failed(source)),
         };
         Err(TransportError::Io { action: "send to", peer, source })
     }

@@ -118,7 +118,10 @@ impl ScrubSchedule {
 
     /// Returns the next action.
     pub(crate) fn next(&mut self, now: Now) -> ScrubStep {
-        let Some(period) = self.period.filter(|_| !self.progress.paused) else { return ScrubStep::Wait };
+        let Some(period) = self.period else { return ScrubStep::Wait };
+        if self.progress.paused {
+            return ScrubStep::Wait;
+        }
         // If the wall clock was set back, count the pass from now.
         self.progress.started_unix_s = self.progress.started_unix_s.min(now.unix_s);
         let since = now.unix_s - self.progress.started_unix_s;

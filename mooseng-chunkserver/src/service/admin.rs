@@ -87,7 +87,8 @@ impl Admin {
             return Err(CallError::Rejected { message });
         }
         let bytes_per_s = request.bytes_per_s.unwrap_or(SCRUB_BYTES_PER_S);
-        Ok(Self::Scrub { action, bytes_per_s, disk: Some(request.disk).filter(|disk| !disk.is_empty()) })
+        let disk = if request.disk.is_empty() { None } else { Some(request.disk) };
+        Ok(Self::Scrub { action, bytes_per_s, disk })
     }
 
     /// Returns the store index of the disk that the request accesses, if any.

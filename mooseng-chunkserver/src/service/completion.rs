@@ -43,7 +43,7 @@ impl Completion {
         if is_unanswered && !concerns_the_copy(&local) {
             return Some(downstream);
         }
-        Some(local.and(downstream))
+        Some(if local.is_err() { local } else { downstream })
     }
 }
 

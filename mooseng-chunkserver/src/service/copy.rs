@@ -241,9 +241,13 @@ fn read_replica(
         let bytes =
             if stored == 0 { Some(&[][..]) } else { skipped.and_then(|at| payload.get(at..at + stored)) };
         let is_intact = checksum::matches(replica, reply.offset.into(), payload, &reply.checksums);
-        let garbled =
-            || fault(ChunkCause::Garbled, format!("the data of {replica} is incomplete or damaged"));
-        range[..stored].copy_from_slice(bytes.filter(|_| is_intact).ok_or_else(garbled)?);
+        match bytes {
+            Some(bytes) if is_intact => range[..stored].copy_from_slice(bytes),
+            _ => {
+                let message = format!("the data of {replica} is incomplete or damaged");
+                return Err(fault(ChunkCause::Garbled, message));
+            }
+        }
         range[stored..].fill(0);
         Ok(())
     })

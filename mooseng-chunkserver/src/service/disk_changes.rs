@@ -63,8 +63,11 @@ impl DiskChanges<'_> {
     }
 
     /// Closes the files of a disk that is out of service, and takes up one that was missing at startup.
-    pub(crate) fn tend(self, disk: &Arc<ChunkDisk>) {
-        let Some(_changing) = disk.changing.try_lock().filter(|_| disk.failed()) else { return };
+    pub(crate) fn check_offline_disk(self, disk: &Arc<ChunkDisk>) {
+        let Some(_changing) = disk.changing.try_lock() else { return };
+        if !disk.failed() {
+            return;
+        }
         self.close(disk);
         let Some(state) = self.disk_set.appeared(disk.root()) else { return };
         match self.enable(disk, state) {

@@ -16,7 +16,7 @@ use super::relocate::Relocation;
 
 /// A fetched copy that is complete.
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct FetchedCopy {
     pub(crate) staged: StagedCopy,
     pub(crate) version: ChunkVersion,
     /// Whether it replaces a copy in doubt that has the same version.
@@ -30,8 +30,8 @@ type Leaving<'a> = Option<(&'a Relocation, MutexGuard<'a, State>)>;
 
 impl Store {
     /// Durably publishes a copy.
-    pub(crate) fn publish(&self, arrival: Arrival) -> Result<(), StoreError> {
-        let Arrival { staged, version, replace, relocation } = arrival;
+    pub(crate) fn publish(&self, arrival: FetchedCopy) -> Result<(), StoreError> {
+        let FetchedCopy { staged, version, replace, relocation } = arrival;
         match relocation {
             Some(old) => self.relocate(old, &Arc::clone(staged.chunk()), staged, version),
             None => staged.publish(version, replace),
@@ -39,7 +39,7 @@ impl Store {
     }
 
     /// Durably publishes copies of distinct chunks, and returns the result of each.
-    pub(crate) fn publish_all(&self, arrivals: Vec<Arrival>) -> Vec<Result<(), StoreError>> {
+    pub(crate) fn publish_all(&self, arrivals: Vec<FetchedCopy>) -> Vec<Result<(), StoreError>> {
         let mut is_published = vec![false; arrivals.len()];
         for disk in self.disks.iter() {
             let mut here: Vec<_> = arrivals.iter().zip(&mut is_published).collect();
@@ -53,7 +53,7 @@ impl Store {
     }
 
     /// Packs those arrivals of one disk that are new on it, and sets their flags. They are sorted by id.
-    fn pack_arrivals(&self, arrivals: Vec<(&Arrival, &mut bool)>) {
+    fn pack_arrivals(&self, arrivals: Vec<(&FetchedCopy, &mut bool)>) {
         let (mut packings, mut rest): (Vec<_>, Vec<_>) = arrivals
             .into_iter()
             .filter_map(|(arrival, flag)| lock(arrival).map(|(new, old)| (new, (old, flag))))
@@ -71,9 +71,13 @@ impl Store {
             }
         }
         drop(packings);
-        let replaced =
-            rest.into_iter().filter_map(|(leaving, is_published)| leaving.filter(|_| *is_published));
-        self.quarantine_replaced(replaced.collect());
+        let mut replaced = Vec::new();
+        for (leaving, is_published) in rest {
+            if *is_published {
+                replaced.extend(leaving);
+            }
+        }
+        self.quarantine_replaced(replaced);
     }
 
     fn quarantine_replaced(&self, mut replaced: Vec<(&Relocation, MutexGuard<'_, State>)>) {
@@ -90,11 +94,15 @@ impl Store {
 }
 
 /// Locks an arrival that can be packed with others, and the packed copy that it relocates.
-fn lock(arrival: &Arrival) -> Option<(Packing<'_>, Leaving<'_>)> {
+fn lock(arrival: &FetchedCopy) -> Option<(Packing<'_>, Leaving<'_>)> {
     let content = arrival.staged.content(arrival.version)?;
     let leaving = match &arrival.relocation {
         Some(old) => {
-            Some((old, Some(old.chunk.lock()).filter(|state| state.packed && old.is_unchanged(state))?))
+            let state = old.chunk.lock();
+            if !state.packed || !old.is_unchanged(&state) {
+                return None;
+            }
+            Some((old, state))
         }
         None => None,
     };

@@ -32,7 +32,10 @@ impl DiskBalancer {
                 chunk.set_surplus(false);
             }
         }
-        let Some(percent) = percent.filter(|_| self.marked.is_empty()) else { return };
+        let Some(percent) = percent else { return };
+        if !self.marked.is_empty() {
+            return;
+        }
         let Some(Surplus { disk, copies }) = surplus(&store.spaces(), percent) else { return };
         let after = self.at.filter(|(at, _)| *at == disk).map(|(_, replica)| replica);
         // `copies` is for full chunks. Many packed copies take the place of one.
@@ -44,7 +47,8 @@ impl DiskBalancer {
             left.inspect(|left| bytes = *left).is_some()
         };
         replicas.truncate(replicas.iter().take_while(fits).count());
-        self.at = replicas.last().filter(|_| remaining > replicas.len() as u64).map(|last| (disk, *last));
+        let has_more = remaining > replicas.len() as u64;
+        self.at = if has_more { replicas.last().map(|last| (disk, *last)) } else { None };
         self.until = now + TIMEOUT;
         self.marked = replicas.into_iter().filter_map(|replica| store.find(replica)).collect();
         for chunk in &self.marked {

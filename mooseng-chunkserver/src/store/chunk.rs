@@ -36,7 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
 use super::open_copies::{Closable, OpenCopies};
-use super::recovery::scan::ScannedCopy;
+use super::recovery::scanned::ScannedCopy;
 use crate::copy_events::CopyEvent;
 use mooseng_env::disk::CacheBypass;
 
@@ -131,7 +131,7 @@ pub(super) struct OpenCopy {
     pub(super) synced: u64,
     pub(super) last_write: Duration,
     /// The sequentially written range whose write-back has not started.
-    pub(super) cold_range: (u64, u64),
+    pub(super) writeback_range: (u64, u64),
     /// Where the last read ended, to detect sequential readers.
     pub(super) read_end: u64,
     /// Tracks reads that bypassed the page cache.

@@ -5,6 +5,7 @@ pub(super) mod backups;
 pub(super) mod change_log;
 pub(super) mod create_log;
 pub(super) mod damaged;
+pub(super) mod errors;
 mod expiry;
 mod faults;
 mod files;
@@ -30,10 +31,11 @@ use mooseng_types::ClusterId;
 use mooseng_types::metrics::Counter;
 use parking_lot::{Mutex, MutexGuard};
 
-use self::anchor::{AnchoredDisk, out_of_files};
+use self::anchor::AnchoredDisk;
 use self::change_log::ChangeLog;
 use self::create_log::CreateLog;
 use self::damaged::{DAMAGED, Damaged};
+use self::errors::out_of_files;
 pub(crate) use self::meter::{Meter, Operation};
 pub(crate) use self::shortage::Shortage;
 use super::quarantine::{QUARANTINE, Quarantine, QuarantineEntry};
@@ -309,8 +311,4 @@ impl ChunkDisk {
     fn lock_fingerprint(&self) -> MutexGuard<'_, Option<Fingerprint>> {
         self.fingerprint.lock()
     }
-}
-
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use mooseng_env::Disk;
 
 use super::chunk::{Chunk, Phase};
-use super::disk::anchor::out_of_files;
+use super::disk::errors::out_of_files;
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
 use super::index::Index;

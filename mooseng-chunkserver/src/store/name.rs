@@ -32,7 +32,10 @@ impl Stem {
         let (digits, rest) = name.split_once('.')?;
         let canonical = digits.len() == CHUNK_DIGITS
             && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-        let chunk = ChunkId::from_raw(u64::from_str_radix(digits, 16).ok().filter(|_| canonical)?);
+        if !canonical {
+            return None;
+        }
+        let chunk = ChunkId::from_raw(u64::from_str_radix(digits, 16).ok()?);
         let Some(replica) = rest.strip_prefix('p') else { return Some((ReplicaId::full_copy(chunk), rest)) };
         let (digits, rest) = replica.split_once('.')?;
         let canonical = digits.len() == 2 && digits.bytes().all(|digit| digit.is_ascii_digit());

@@ -61,7 +61,10 @@ impl PackedCopy<'_> {
 impl Store {
     /// Makes small fetched copies go into containers. The cluster's format version never falls, so `false` is ignored.
     pub(crate) fn set_packing(&self, allowed: bool) {
-        for disk in self.disks.iter().filter(|_| allowed) {
+        if !allowed {
+            return;
+        }
+        for disk in self.disks.iter() {
             disk.packs.allow();
         }
     }
@@ -73,7 +76,10 @@ impl Store {
 
     /// Makes packed copies move into the quarantine in bundles. As for packing, `false` is ignored.
     pub(crate) fn set_bundling(&self, allowed: bool) {
-        for disk in self.disks.iter().filter(|_| allowed) {
+        if !allowed {
+            return;
+        }
+        for disk in self.disks.iter() {
             disk.packs.allow_bundles();
         }
     }
@@ -107,9 +113,11 @@ impl Store {
         }
         let chunks = self.find_or_place_on(disk, &copies)?;
         let written = self.pack_all(version, &chunks, &copies);
-        for chunk in chunks.iter().filter(|_| written.is_err()) {
-            chunk.cancel_placement();
-            self.remove_if_gone(chunk);
+        if written.is_err() {
+            for chunk in &chunks {
+                chunk.cancel_placement();
+                self.remove_if_gone(chunk);
+            }
         }
         written
     }
@@ -206,7 +214,7 @@ impl Store {
 
     /// Does one bounded step of compacting a disk's containers. Returns whether more is ready.
     pub(crate) fn compact(&self, disk: &Arc<ChunkDisk>, now: Duration) -> bool {
-        let Some(packs) = disk.packs.get().filter(|_| !disk.failed()) else { return false };
+        let Some(packs) = disk.usable_packs() else { return false };
         let step = match packs.compact(now, disk.free_space() < disk.free_space_target()) {
             Ok(step) => step,
             Err(error) => {

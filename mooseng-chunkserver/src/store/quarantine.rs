@@ -334,9 +334,10 @@ impl Quarantine {
     fn fits(&self, meta: &Path, data: &Path, entry: &QuarantineEntry) -> io::Result<bool> {
         let mut sector = [0; HEADER_SIZE];
         let read = self.disk.open(meta, OpenMode::Read)?.read_at(&mut sector, 0)?;
-        let Some(header) = Header::decode(&sector).ok().filter(|_| read == HEADER_SIZE) else {
+        if read != HEADER_SIZE {
             return Ok(false);
-        };
+        }
+        let Ok(header) = Header::decode(&sector) else { return Ok(false) };
         let length = self.disk.open(data, OpenMode::Read)?.len()?;
         let same = header.part == entry.replica && header.version == entry.version;
         Ok(same && (header.dirty || u64::from(header.length) == length))

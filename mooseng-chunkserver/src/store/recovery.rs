@@ -3,3 +3,4 @@
 pub(super) mod catalogue;
 pub(super) mod records;
 pub(super) mod scan;
+pub(super) mod scanned;

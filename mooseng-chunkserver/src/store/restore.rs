@@ -13,7 +13,7 @@ use super::quarantine::{ListKey, QuarantineEntry};
 use super::sidecar::Header;
 
 /// What the quarantine has of a copy.
-enum Kept {
+enum QuarantinedCopy {
     Files(Header),
     Bundled(NewCopy),
 }
@@ -59,8 +59,8 @@ impl Store {
         let chunk = Arc::new(Chunk::absent(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
         let insert = || self.insert(&chunk, before.as_ref());
         let restored = match &kept {
-            Kept::Files(header) => chunk.restore(&entry, header, insert),
-            Kept::Bundled(copy) => chunk.restore_bundled(&entry, copy, insert),
+            QuarantinedCopy::Files(header) => chunk.restore(&entry, header, insert),
+            QuarantinedCopy::Bundled(copy) => chunk.restore_bundled(&entry, copy, insert),
         };
         match (restored, guard, &before) {
             (Ok(()), Some(mut gone), Some(before)) => {
@@ -69,7 +69,10 @@ impl Store {
                 Ok(())
             }
             // The restore failed, so put the previous entry back.
-            (Err(error), Some(_), Some(before)) => self.insert(before, Some(&chunk)).and(Err(error)),
+            (Err(error), Some(_), Some(before)) => {
+                self.insert(before, Some(&chunk))?;
+                Err(error)
+            }
             (restored, ..) => {
                 self.remove_if_gone(&chunk);
                 restored
@@ -78,12 +81,14 @@ impl Store {
     }
 }
 
-fn read_kept(disk: &ChunkDisk, entry: &QuarantineEntry) -> Result<Kept, StoreError> {
+fn read_kept(disk: &ChunkDisk, entry: &QuarantineEntry) -> Result<QuarantinedCopy, StoreError> {
     let broken = |why| StoreError::Broken { part: entry.replica, why };
     let failed = |source| disk.classify_error(entry.replica, source);
     match disk.quarantine.bundles.read(entry) {
-        Ok(Some(copy)) => Ok(Kept::Bundled(copy)),
-        Ok(None) => disk.quarantined_header(entry).map_err(failed)?.map(Kept::Files).map_err(broken),
+        Ok(Some(copy)) => Ok(QuarantinedCopy::Bundled(copy)),
+        Ok(None) => {
+            disk.quarantined_header(entry).map_err(failed)?.map(QuarantinedCopy::Files).map_err(broken)
+        }
         Err(error) if error.kind() == std::io::ErrorKind::InvalidData => Err(broken(error.to_string())),
         Err(error) => Err(failed(error)),
     }

@@ -4,7 +4,7 @@ use mooseng_protocol::schema;
 use mooseng_types::{ChunkId, ReplicaId};
 
 use super::{Fetch, FetchError, READ_LENGTH};
-use crate::store::{Arrival, Store};
+use crate::store::{FetchedCopy, Store};
 
 /// Small copies whose ids differ only in this many low bits go to the same disk, so that a batch needs few syncs.
 const RUN_BITS: u32 = 8;
@@ -31,21 +31,28 @@ impl Fetch {
 
     /// Publishes the copies of complete fetches together. Returns the result of each, and reports the failures.
     pub(crate) fn publish_all(store: &Store, fetches: &mut [Self]) -> Vec<Result<(), FetchError>> {
-        let arrivals: Vec<Option<Arrival>> = fetches.iter_mut().map(|fetch| fetch.arrival()).collect();
+        let arrivals: Vec<Option<FetchedCopy>> = fetches.iter_mut().map(|fetch| fetch.arrival()).collect();
         let is_pending: Vec<bool> = arrivals.iter().map(Option::is_some).collect();
         let mut results = store.publish_all(arrivals.into_iter().flatten().collect()).into_iter();
-        let result = |(fetch, is_pending): (&Self, bool)| match is_pending.then(|| results.next()).flatten() {
-            Some(Err(error)) => Err(fetch.report_failure(error.into())),
-            _ => Ok(()),
+        let result = |(fetch, is_pending): (&Self, bool)| {
+            if is_pending && let Some(Err(error)) = results.next() {
+                return Err(fetch.report_failure(error.into()));
+            }
+            Ok(())
         };
         fetches.iter().zip(is_pending).map(result).collect()
     }
 
     /// Takes the copy of a complete fetch, unless it is published already.
-    pub(super) fn arrival(&mut self) -> Option<Arrival> {
+    pub(super) fn arrival(&mut self) -> Option<FetchedCopy> {
         let staged = self.incoming.take()?;
         self.report_traffic();
         let version = mooseng_types::ChunkVersion::from_raw(self.command.version);
-        Some(Arrival { staged, version, replace: self.command.replace, relocation: self.relocation.take() })
+        Some(FetchedCopy {
+            staged,
+            version,
+            replace: self.command.replace,
+            relocation: self.relocation.take(),
+        })
     }
 }

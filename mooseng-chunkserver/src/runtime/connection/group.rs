@@ -18,13 +18,13 @@ use crate::service::request::{Read, Request, Work};
 use crate::store::ReadBytes;
 
 /// The reply, which is sent when the last job drops it.
-struct Collected {
+struct GroupReply {
     chunks: Mutex<Vec<pb::ChunkData>>,
     outbox: Arc<Outbox>,
     in_flight: InFlight,
 }
 
-impl Drop for Collected {
+impl Drop for GroupReply {
     fn drop(&mut self) {
         let chunks = std::mem::take(self.chunks.get_mut());
         self.outbox.reply(self.in_flight, Reply::Group(pb::ReadChunksReply { chunks }));
@@ -56,7 +56,7 @@ impl Connection {
                 _ => {}
             }
         }
-        let collected = Arc::new(Collected { chunks, outbox: Arc::clone(&self.outbox), in_flight });
+        let collected = Arc::new(GroupReply { chunks, outbox: Arc::clone(&self.outbox), in_flight });
         for (disk, reads) in by_disk {
             let service = Arc::clone(&self.service);
             let collected = Arc::clone(&collected);

@@ -23,7 +23,7 @@ const NEAR_AHEAD_BYTES: usize = 1 << 20;
 
 /// What a transfer uses a connection for: reading a chunk's copy or shard, or deliveries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Use {
+enum Purpose {
     Read { chunk: u64, index: u32 },
     Deliver,
 }
@@ -39,7 +39,7 @@ pub(super) struct Transfer<'a> {
     fetcher: &'a Arc<Fetcher>,
     fetch: Fetch,
     /// Connections to sources and targets, by address and use. They are opened on first use.
-    connections: BTreeMap<(String, Use), Pipeline>,
+    connections: BTreeMap<(String, Purpose), Pipeline>,
     began_at: Duration,
     /// Whether the link has proved fast, so that the transfer uses long pieces and requests ahead.
     is_pipelined: bool,
@@ -150,7 +150,7 @@ impl<'a> Transfer<'a> {
         self.adapt_to_link();
         let request = self.fetch.request();
         let address = self.fetch.source().to_owned();
-        let key = (address.clone(), Use::Read { chunk: request.chunk, index: request.part });
+        let key = (address.clone(), Purpose::Read { chunk: request.chunk, index: request.part });
         let requested = self.request(address, &request);
         if requested.is_ok() && self.is_pipelined {
             self.request_other_shards(&request);
@@ -181,7 +181,8 @@ impl<'a> Transfer<'a> {
         for (address, request) in self.fetch.parallel_requests(first) {
             if self.request(address.clone(), &request).is_err() {
                 // The shard's own turn tries again, and reports the failure with the right source.
-                self.connections.remove(&(address, Use::Read { chunk: request.chunk, index: request.part }));
+                self.connections
+                    .remove(&(address, Purpose::Read { chunk: request.chunk, index: request.part }));
             }
         }
     }
@@ -193,7 +194,8 @@ impl<'a> Transfer<'a> {
         let near_bytes = if self.is_pipelined { NEAR_AHEAD_BYTES.min(distant_bytes) } else { 0 };
         let sources = self.fetch.sequential_sources(request);
         let following = self.fetch.following(distant_bytes);
-        let pipeline = self.connection((address, Use::Read { chunk: request.chunk, index: request.part }))?;
+        let pipeline =
+            self.connection((address, Purpose::Read { chunk: request.chunk, index: request.part }))?;
         match (following, sources) {
             (Some(following), _) if pipeline.is_distant => pipeline.request_before(request, following),
             (Some(_), _) | (None, None) => pipeline.request(request, 0),
@@ -207,7 +209,7 @@ impl<'a> Transfer<'a> {
     /// Sends the pieces that were rebuilt for other servers.
     fn deliver(&mut self) {
         while let Some(delivery) = self.fetch.deliveries().pop() {
-            let key = (delivery.address.clone(), Use::Deliver);
+            let key = (delivery.address.clone(), Purpose::Deliver);
             let sent = self
                 .connection(key.clone())
                 .and_then(|target| target.deliver(&delivery.request, &delivery.bytes));
@@ -218,7 +220,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn connection(&mut self, key: (String, Use)) -> Result<&mut Pipeline, CallError> {
+    fn connection(&mut self, key: (String, Purpose)) -> Result<&mut Pipeline, CallError> {
         match self.connections.entry(key) {
             Entry::Occupied(known) => Ok(known.into_mut()),
             Entry::Vacant(new) => {

@@ -61,7 +61,7 @@ fn move_in(
     let ids: Vec<_> = contents.iter().map(|copy| copy.chunk).collect();
     let deleted = disk.change_packs(first, |packs| packs.delete(&ids));
     // A failed deletion may have made records unreadable. If they return at the next start, they are surplus again.
-    let packs = disk.packs.get().filter(|_| !disk.failed());
+    let packs = disk.usable_packs();
     for (chunk, state) in members.iter_mut().map(|member| &mut **member) {
         if deleted.is_ok() || packs.as_ref().is_some_and(|packs| packs.get(chunk.id().chunk()).is_none()) {
             state.phase = Phase::Gone;

@@ -12,7 +12,7 @@ use super::overwrite::VerifiedBlocks;
 use super::running_checksums;
 use super::{Chunk, OpenCopy, Phase, State, blocks};
 use crate::copy_events::CopyEvent;
-use crate::store::disk::anchor::out_of_files;
+use crate::store::disk::errors::out_of_files;
 use crate::store::error::StoreError;
 use crate::store::sidecar::{
     self, HEADER_SIZE, Header, HeaderFlags, SIDECAR_SIZE, TABLE_OFFSET, decode_table, encode_table,
@@ -36,7 +36,7 @@ impl OpenCopy {
             changes: u64::from(dirty),
             synced: 0,
             last_write: now,
-            cold_range: (0, 0),
+            writeback_range: (0, 0),
             read_end: 0,
             past_cache: CacheBypass::default(),
             verified: VerifiedBlocks::default(),

@@ -66,7 +66,7 @@ pub(in crate::store) fn pack(disk: &ChunkDisk, copies: &mut [Packing<'_>]) -> Re
     disk.consume_space(bytes);
     let appended = disk.change_packs(first, |packs| packs.append(new.collect()));
     let is_stored = |replica: ReplicaId, version| {
-        let record = || disk.packs.get().filter(|_| !disk.failed())?.get(replica.chunk());
+        let record = || disk.usable_packs()?.get(replica.chunk());
         appended.is_ok() || record().is_some_and(|record| record.version == version)
     };
     let stored = copies.iter_mut().filter(|copy| is_stored(copy.chunk.id(), copy.content.version));

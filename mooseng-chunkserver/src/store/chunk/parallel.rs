@@ -12,10 +12,12 @@ use mooseng_protocol::token::Token;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion};
 use parking_lot::MutexGuard;
 
-use super::write::BULK_MIN;
 use super::{Chunk, State};
 use crate::store::error::StoreError;
 
+/// Writes of at least this size bypass the page cache: filling it costs more than the disk write, and such streams are
+/// seldom read back at once.
+pub(super) const BULK_MIN: usize = 256 << 10;
 /// The range of a write beside which no other may run.
 pub(super) const WHOLE_COPY: Range<u64> = 0..CHUNK_SIZE;
 

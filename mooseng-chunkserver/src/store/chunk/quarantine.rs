@@ -11,7 +11,7 @@ use super::{Chunk, Phase, State};
 use crate::copy_events::CopyEvent;
 use crate::store::error::StoreError;
 use crate::store::quarantine::{MoveError, QuarantineEntry};
-use crate::store::recovery::scan::ScannedCopy;
+use crate::store::recovery::scanned::ScannedCopy;
 use crate::store::sidecar::Header;
 
 impl Chunk {

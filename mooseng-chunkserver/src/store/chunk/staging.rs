@@ -323,7 +323,10 @@ pub(super) fn is_zeros(block: &[u8]) -> bool {
 
 impl Drop for StagedCopy {
     fn drop(&mut self) {
-        for extension in [DATA, META].into_iter().filter(|_| self.data.is_some()) {
+        if self.data.is_none() {
+            return;
+        }
+        for extension in [DATA, META] {
             let path = self.chunk.disk.incoming_path(self.chunk.id(), self.number, extension);
             // The files are already gone if the copy was published. The next start removes any leftovers.
             drop(self.chunk.disk.remove_if_exists(&path));

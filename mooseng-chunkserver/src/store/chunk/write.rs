@@ -21,9 +21,6 @@ use crate::store::error::StoreError;
 /// Sequential bytes written before write-back starts: enough for large disk writes, few enough to leave little work for
 /// a sync.
 const WRITEBACK_BYTES: u64 = 2 << 20;
-/// Writes of at least this size bypass the page cache: filling it costs more than the disk write, and such streams are
-/// seldom read back at once.
-pub(super) const BULK_MIN: usize = 256 << 10;
 
 /// A write whose payload has been verified.
 #[derive(Clone, Copy)]
@@ -275,7 +272,7 @@ impl Chunk {
         }
         copy.table = table;
         copy.length = length;
-        copy.cold_range = (0, 0);
+        copy.writeback_range = (0, 0);
         self.changed(copy, now, 0);
         if length == 0 {
             self.clear_in_doubt(state)?;
@@ -446,11 +443,11 @@ fn set(table: &mut Vec<u32>, index: usize, crc: u32) {
 }
 
 fn begin_writeback(copy: &mut OpenCopy, offset: u64, end: u64) {
-    let (from, to) = copy.cold_range;
-    copy.cold_range = if offset == to { (from, end) } else { (offset, end) };
-    let (from, to) = copy.cold_range;
+    let (from, to) = copy.writeback_range;
+    copy.writeback_range = if offset == to { (from, end) } else { (offset, end) };
+    let (from, to) = copy.writeback_range;
     if to - from >= WRITEBACK_BYTES {
         copy.data.start_writeback(from, to - from);
-        copy.cold_range = (to, to);
+        copy.writeback_range = (to, to);
     }
 }

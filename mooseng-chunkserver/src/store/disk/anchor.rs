@@ -13,12 +13,8 @@ use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile};
 use parking_lot::Mutex;
 
+use super::errors::out_of_files;
 use super::meter::{Meter, MeteredFile, Operation};
-
-/// Whether an error is a shortage of descriptors, which says nothing about the disk.
-pub(in crate::store) fn out_of_files(error: &io::Error) -> bool {
-    [libc::EMFILE, libc::ENFILE].map(Some).contains(&error.raw_os_error())
-}
 
 /// A disk with a file that stays open.
 #[derive(Debug)]

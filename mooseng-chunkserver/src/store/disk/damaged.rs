@@ -12,7 +12,8 @@ use mooseng_env::disk::OpenMode;
 use mooseng_types::{CHUNK_SIZE, ChunkVersion, ClusterId, ReplicaId};
 use parking_lot::Mutex;
 
-use super::is_full;
+use super::errors::is_full;
+
 use crate::store::name::{DATA, META, Stem};
 use crate::store::quarantine::CopyPaths;
 use crate::store::sidecar::{HEADER_SIZE, Header};
@@ -161,7 +162,9 @@ impl Damaged {
             self.inspect(replica, number);
         }
         // The next start must also see the copy as broken.
-        result.and(self.disk.sync_dir(&self.directory))
+        let synced = self.disk.sync_dir(&self.directory);
+        result?;
+        synced
     }
 
     /// Returns the number of a copy's data file if a crash has left it here without its sidecar.

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use mooseng_types::ReplicaId;
 
-use super::anchor::out_of_files;
-use super::{ChunkDisk, is_full};
+use super::ChunkDisk;
+use super::errors::{is_full, out_of_files};
 use crate::copy_events::CopyEvent;
 use crate::store::error::StoreError;
 

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 
 use mooseng_types::ReplicaId;
 
-use super::anchor::out_of_files;
-use super::{ChunkDisk, INCOMING, is_full};
+use super::errors::{is_full, out_of_files};
+use super::{ChunkDisk, INCOMING};
 use crate::store::name::{DATA, DELETED, META, Stem};
 use crate::store::quarantine::CopyPaths;
 

@@ -40,21 +40,21 @@ pub(crate) struct Latency {
     /// The number of requests so far, and when it last rose; `None` before the first round.
     last_use: Option<(u64, Duration)>,
     is_idle: bool,
-    last_tick: Moment,
+    last_tick: WorkSample,
     /// The work for which a healthy hard disk might still be busy at that time.
     backlog: Duration,
 }
 
 /// A time, and the disk's [work](super::Meter::work) until then.
 #[derive(Clone, Copy, Debug, Default)]
-struct Moment {
+struct WorkSample {
     time: Duration,
     work: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    due: Moment,
+    due: WorkSample,
     /// The backlog at that time.
     backlog: Duration,
 }
@@ -62,7 +62,7 @@ struct Probe {
 impl Latency {
     /// Advances the time, given the number of the disk's requests so far. A probe begins when it is due, even if the
     /// disk's queue has no room for it.
-    fn tick(&mut self, now: Moment, requests: u64) {
+    fn tick(&mut self, now: WorkSample, requests: u64) {
         let work = self.backlog + now.work.saturating_sub(self.last_tick.work);
         let elapsed = now.time.saturating_sub(self.last_tick.time);
         self.backlog = work.saturating_sub(elapsed).min(BACKLOG_MAX);
@@ -77,7 +77,7 @@ impl Latency {
         }
     }
 
-    fn delay_of(&self, probe: Probe, now: Moment) -> Duration {
+    fn delay_of(&self, probe: Probe, now: WorkSample) -> Duration {
         let mut excuse = probe.backlog + now.work.saturating_sub(probe.due.work);
         if self.is_slow {
             excuse = excuse.min(SLOW_EXCUSE_MAX);
@@ -85,7 +85,7 @@ impl Latency {
         now.time.saturating_sub(probe.due.time).saturating_sub(excuse)
     }
 
-    fn end(&mut self, now: Moment) {
+    fn end(&mut self, now: WorkSample) {
         let Some(probe) = self.unfinished.take() else { return };
         let delay = self.delay_of(probe, now);
         if self.is_slow {
@@ -133,8 +133,8 @@ impl ChunkDisk {
         self.sample_rates(now);
     }
 
-    fn moment(&self, time: Duration) -> Moment {
-        Moment { time, work: self.meter().work() }
+    fn moment(&self, time: Duration) -> WorkSample {
+        WorkSample { time, work: self.meter().work() }
     }
 
     /// Completes the probe that has begun, if any. Blocks while the disk hangs.
@@ -169,15 +169,17 @@ impl ChunkDisk {
 mod tests {
     use super::*;
 
-    fn unused(second: u64) -> Moment {
-        Moment { time: Duration::from_secs(second), work: Duration::ZERO }
+    fn unused(second: u64) -> WorkSample {
+        WorkSample { time: Duration::from_secs(second), work: Duration::ZERO }
     }
 
     /// Returns what a disk reports after three minutes in which each probe takes `probe_ms`, and in each second it
     /// does work of `work_ms`.
     fn reported_ms(probe_ms: u64, work_ms: u64, is_slow: bool) -> u32 {
-        let at =
-            |ms| Moment { time: Duration::from_millis(ms), work: Duration::from_millis(ms * work_ms / 1000) };
+        let at = |ms| WorkSample {
+            time: Duration::from_millis(ms),
+            work: Duration::from_millis(ms * work_ms / 1000),
+        };
         let mut latency = Latency { is_slow, ..Latency::default() };
         for ms in (0..180_000).step_by(100) {
             if latency.unfinished.is_some_and(|probe| probe.due.time == at(ms.max(probe_ms) - probe_ms).time)

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 use mooseng_env::DiskFile;
 use mooseng_types::metrics::Counter;
 
-use super::anchor::out_of_files;
-use super::is_full;
+use super::errors::{is_full, out_of_files};
 
 /// What the slowest healthy hard disk needs for a call, and for each byte (10 MB/s).
 const SEEK: Duration = Duration::from_millis(20);

@@ -8,8 +8,8 @@ use mooseng_types::ReplicaId;
 use mooseng_types::metrics::Counter;
 use parking_lot::Mutex;
 
-use super::anchor::out_of_files;
-use super::{ChunkDisk, is_full};
+use super::ChunkDisk;
+use super::errors::{is_full, out_of_files};
 use crate::store::error::StoreError;
 use crate::store::pack::{Limits, Packs};
 
@@ -77,6 +77,12 @@ impl ChunkDisk {
         Ok(())
     }
 
+    /// Returns the containers, unless the disk is out of service.
+    pub(in crate::store) fn usable_packs(&self) -> Option<Arc<Packs>> {
+        let packs = self.packs.get()?;
+        if self.failed() { None } else { Some(packs) }
+    }
+
     /// Returns the number of containers that were not loaded.
     pub(crate) fn skipped_containers(&self) -> usize {
         self.packs.get().map_or(0, |packs| packs.skipped())
@@ -90,7 +96,7 @@ impl ChunkDisk {
         change: impl FnOnce(&Packs) -> io::Result<T>,
     ) -> Result<T, StoreError> {
         let failure = |source| StoreError::Disk { part: replica, path: self.root.clone(), source };
-        let packs = self.packs.get().filter(|_| !self.failed());
+        let packs = self.usable_packs();
         let packs = packs.ok_or_else(|| failure(io::Error::other("out of use since an earlier error")))?;
         change(&packs).map_err(|source| {
             if self.is_transient(&source) { self.classify_error(replica, source) } else { failure(source) }

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use mooseng_types::CHUNK_SIZE;
 
-use super::anchor::out_of_files;
-use super::{ChunkDisk, is_full};
+use super::ChunkDisk;
+use super::errors::{is_full, out_of_files};
 use crate::time::Now;
 
 /// Maximum expired copies or bundles purged from quarantine per housekeeping round, so that a start with all clocks

@@ -11,8 +11,9 @@ use mooseng_env::disk::OpenMode;
 use mooseng_types::CHUNK_SIZE;
 use parking_lot::Mutex;
 
+use super::errors::is_full;
 use super::latency::incompressible_bytes;
-use super::{ChunkDisk, INCOMING, is_full};
+use super::{ChunkDisk, INCOMING};
 
 /// A copy has a data file and a sidecar.
 const INODES_PER_COPY: u64 = 2;
@@ -106,7 +107,8 @@ impl ChunkDisk {
         let paths = TRIAL_FILES.map(|name| self.root.join(INCOMING).join(name));
         let tried = paths.iter().try_for_each(|path| self.try_file(path));
         let removed = paths.iter().try_for_each(|path| self.remove_if_exists(path));
-        let is_refusing = match tried.and(removed) {
+        let outcome = if tried.is_err() { tried } else { removed };
+        let is_refusing = match outcome {
             Ok(()) => false,
             Err(error) if is_full(&error) => true,
             Err(error) => return Err(error),

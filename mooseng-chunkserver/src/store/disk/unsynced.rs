@@ -6,7 +6,8 @@ use std::io;
 use mooseng_env::{DiskFile, disk::OpenMode};
 use mooseng_types::{BLOCK_SIZE, ReplicaId};
 
-use super::{ChunkDisk, is_full};
+use super::ChunkDisk;
+use super::errors::is_full;
 use crate::store::sidecar::{HEADER_SIZE, Header, TABLE_OFFSET};
 
 impl ChunkDisk {
@@ -89,7 +90,9 @@ impl ChunkDisk {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => sector.fill(0),
             other => other?,
         }
-        if let Some(logged) = logged.filter(|_| *sector == [0; HEADER_SIZE]) {
+        if let Some(logged) = logged
+            && *sector == [0; HEADER_SIZE]
+        {
             return Ok(Ok(logged));
         }
         let header = match Header::decode(sector) {

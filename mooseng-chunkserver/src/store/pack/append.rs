@@ -9,7 +9,7 @@ use mooseng_types::BLOCK_SIZE;
 use super::format::{
     Bitmap, Entry, Head, Kind, Name, RECORDS_OFFSET, SECTOR, SLOTS_MAX, encode_index, encode_receipts,
 };
-use super::writer::{Active, Writer};
+use super::writer::{ActiveContainer, Writer};
 use super::{NewCopy, Packs};
 use crate::store::sidecar::encode_table;
 
@@ -62,7 +62,7 @@ impl Packs {
     }
 
     /// Places as many of the first `copies` as fit into the active container.
-    fn lay_out(&self, active: &Active, copies: &[NewCopy]) -> Vec<Entry> {
+    fn lay_out(&self, active: &ActiveContainer, copies: &[NewCopy]) -> Vec<Entry> {
         let mut end = active.end;
         let place = |(copy, slot): (&NewCopy, u16)| {
             let offset = u32::try_from(end).ok()?;
@@ -78,7 +78,7 @@ impl Packs {
     fn write_batch(
         &self,
         writer: &mut Writer,
-        active: &Active,
+        active: &ActiveContainer,
         copies: &[NewCopy],
         entries: &[Entry],
         sync_receipts: bool,
@@ -118,7 +118,7 @@ impl Packs {
     }
 
     /// Creates the active container, with a durable name. The sync of its first records covers its head.
-    fn create(&self, writer: &mut Writer) -> io::Result<Active> {
+    fn create(&self, writer: &mut Writer) -> io::Result<ActiveContainer> {
         if !writer.has_directory {
             self.io.create_dir_all(&self.directory)?;
             writer.synced(self.io.sync_dir(self.directory.parent().unwrap_or(&self.directory)))?;
@@ -137,7 +137,7 @@ impl Packs {
             return Err(error);
         }
         self.table.lock().cache_file(name.number, &file);
-        Ok(writer.active.insert(Active { name, file, end: RECORDS_OFFSET, slots: 0 }).clone())
+        Ok(writer.active.insert(ActiveContainer { name, file, end: RECORDS_OFFSET, slots: 0 }).clone())
     }
 
     /// Removes a new container if its first write has left it empty.
@@ -150,7 +150,7 @@ impl Packs {
 
     /// Ends the active container with its index. This needs no sync: startup rebuilds an incomplete index.
     pub(super) fn seal(&self, writer: &mut Writer) -> io::Result<()> {
-        let Some(Active { name, file, end, .. }) = writer.active.take() else { return Ok(()) };
+        let Some(ActiveContainer { name, file, end, .. }) = writer.active.take() else { return Ok(()) };
         let entries = self.table.lock().entries_in(name.number);
         let end = writer.extend_if_space(&*file, end, &[&encode_index(&entries, name, end)])?;
         self.table.lock().set_length(name.number, end);

@@ -201,7 +201,9 @@ impl Table {
 
     pub(super) fn cache_file(&mut self, number: u32, file: &Arc<dyn DiskFile>) {
         // A descriptor of a removed container would keep its space allocated.
-        if let Some(container) = self.containers.get_mut(&number).filter(|_| !self.closed) {
+        if let Some(container) = self.containers.get_mut(&number)
+            && !self.closed
+        {
             container.opened.retain(|file| file.strong_count() > 0);
             container.opened.push(Arc::downgrade(file));
             self.take_file(number);

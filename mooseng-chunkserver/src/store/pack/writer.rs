@@ -10,7 +10,7 @@ use super::format::{HEAD_SIZE, Name};
 
 /// The container that takes new records.
 #[derive(Clone, Debug)]
-pub(super) struct Active {
+pub(super) struct ActiveContainer {
     pub(super) name: Name,
     pub(super) file: Arc<dyn DiskFile>,
     /// The length of the file.
@@ -21,7 +21,7 @@ pub(super) struct Active {
 
 #[derive(Default, Debug)]
 pub(super) struct Writer {
-    pub(super) active: Option<Active>,
+    pub(super) active: Option<ActiveContainer>,
     /// The highest container number so far.
     pub(super) last_number: u32,
     /// Whether the directory's own name is known to be durable.

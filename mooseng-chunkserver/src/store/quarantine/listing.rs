@@ -57,7 +57,9 @@ impl Quarantine {
         let fits = |entry: &QuarantineEntry| entry.replica == replica && entry.version == version;
         let mut found = self.list_files().into_iter().map(|(entry, _)| entry).rfind(fits);
         self.bundles.visit(replica.chunk(), |entry, _| {
-            found = found.max(Some(entry).filter(fits));
+            if fits(&entry) {
+                found = found.max(Some(entry));
+            }
             false
         });
         found

@@ -7,15 +7,17 @@ use std::io;
 
 use mooseng_types::{ChunkVersion, ReplicaId};
 
-use super::scan::ScannedCopy;
+use super::scanned::ScannedCopy;
 use crate::store::disk::ChunkDisk;
 use crate::store::sidecar::HeaderFlags;
 use crate::store::sorted::{WALK_STEP, paged};
 
 /// Returns the version of a copy's record, if it has one.
 pub(super) fn packed_version(disk: &ChunkDisk, replica: ReplicaId) -> Option<ChunkVersion> {
-    let packs = disk.packs.get().filter(|_| replica.is_full_copy())?;
-    Some(packs.get(replica.chunk())?.version)
+    if !replica.is_full_copy() {
+        return None;
+    }
+    Some(disk.packs.get()?.get(replica.chunk())?.version)
 }
 
 /// Removes the loser of each pair from the disk and from `found`.

@@ -11,6 +11,7 @@ use mooseng_types::ReplicaId;
 
 use super::catalogue::Catalogue;
 use super::records::{packed_version, resolve_pairs};
+use super::scanned::ScannedCopy;
 use crate::store::disk::ChunkDisk;
 use crate::store::name::{DATA, DELETED, META, Stem};
 use crate::store::sidecar::{HEADER_SIZE, Header, HeaderFlags};
@@ -20,24 +21,6 @@ const DIRECTORIES_PER_READER: usize = 32;
 const SIDECARS_PER_READER: usize = 256;
 /// Maximum number of reader threads.
 const READERS_MAX: usize = 16;
-
-/// The state of a copy, known without reading its data.
-#[derive(Debug)]
-pub(in crate::store) struct ScannedCopy {
-    pub(in crate::store) replica: ReplicaId,
-    pub(in crate::store) flags: HeaderFlags,
-    /// The copy may have changed since its sidecar was stored.
-    pub(in crate::store) dirty: bool,
-    /// The copy is a record in a container.
-    pub(in crate::store) packed: bool,
-}
-
-impl ScannedCopy {
-    /// Takes the state from a sidecar header.
-    pub(in crate::store) fn new(header: &Header) -> Self {
-        Self { replica: header.part, flags: header.flags(), dirty: header.dirty, packed: false }
-    }
-}
 
 /// The staging files of a fetched copy.
 struct StagedFiles {
@@ -73,13 +56,13 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
         }
         let mut unlisted = Vec::new();
         for (replica, seen) in names {
-            let listed = catalogue.find(disk, replica).filter(|_| disk.create_log.version(replica).is_none());
+            let listed = catalogue.find(disk, replica);
             match (seen, listed) {
-                ((true, true), Some(version)) => {
+                ((true, true), Some(version)) if disk.create_log.version(replica).is_none() => {
                     let flags = HeaderFlags { version, interrupted: false, in_doubt: false };
                     found.push(ScannedCopy { replica, flags, dirty: false, packed: false });
                 }
-                ((true, true), None) => unlisted.push(replica),
+                ((true, true), _) => unlisted.push(replica),
                 // A deletion was interrupted, or an unpacking or a fetch whose record is still valid.
                 _ if deleted.contains(&replica) || packed_version(disk, replica).is_some() => {
                     remove_incomplete(disk, replica)?;

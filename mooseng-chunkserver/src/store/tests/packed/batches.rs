@@ -2,20 +2,20 @@
 
 use super::*;
 use crate::control::command::quarantine_all;
-use crate::store::{Arrival, DiskBalancer};
+use crate::store::{DiskBalancer, FetchedCopy};
 
 const LENGTH: usize = 5000;
 
-pub(super) fn arrival(store: &Store, raw: u64, bytes: &[u8], moves: bool) -> Result<Arrival, StoreError> {
+pub(super) fn arrival(store: &Store, raw: u64, bytes: &[u8], moves: bool) -> Result<FetchedCopy, StoreError> {
     let mut chunk = store.find_or_place_like(id(raw), id(0))?;
     let relocation = moves.then(|| Relocation::new(&chunk, version(1), 1000)).transpose()?;
     if moves {
         chunk = store.place_on_other_disk(&chunk)?;
     }
-    Ok(Arrival { staged: stage(&chunk, bytes)?, version: version(1), replace: false, relocation })
+    Ok(FetchedCopy { staged: stage(&chunk, bytes)?, version: version(1), replace: false, relocation })
 }
 
-fn arrivals(store: &Store, ids: impl Iterator<Item = u64>, moves: bool) -> Vec<Arrival> {
+fn arrivals(store: &Store, ids: impl Iterator<Item = u64>, moves: bool) -> Vec<FetchedCopy> {
     ids.map(|raw| arrival(store, raw, &content(raw, LENGTH), moves).unwrap()).collect()
 }
 
