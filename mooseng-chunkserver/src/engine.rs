@@ -244,7 +244,7 @@ impl ChunkEngine {
         let store = &self.reporter.store;
         for disk in store.disks().iter().filter(|disk| !disk.failed()) {
             disk.probe();
-            disk.purge_quarantine(disk.expiry_time(now));
+            disk.space().purge_quarantine(disk.expiry_time(now));
             (0..COMPACTIONS_PER_ROUND).all(|_| store.compact(disk, now.mono));
         }
         for disk in store.disks().iter() {

@@ -180,7 +180,7 @@ pub(crate) fn quarantine_all(
 /// than the leader knew.
 pub(crate) fn quarantine(store: &Store, events: &CopyEvents, copy: QuarantineTarget, until_unix_s: u64) {
     let Some(chunk) = store.find(copy.replica) else { return events.record(copy.replica, CopyEvent::Lost) };
-    if let Err(error) = chunk.quarantine(copy.version, until_unix_s) {
+    if let Err(error) = chunk.quarantine_handler().quarantine(copy.version, until_unix_s) {
         tracing::warn!(%error, "failed to quarantine a copy; the leader will resend the command");
     }
     store.remove_if_gone(&chunk);

@@ -152,57 +152,57 @@ impl HeartbeatState {
         }
     }
 
+    /// Returns the next page of a full report, or else the events since the last report, if there are any.
     fn next_report(&mut self, reporter: &Reporter, server: u32) -> Option<pb::ChunkReportRequest> {
         if self.full.is_none() {
-            let subscription = self.subscription.as_ref()?;
-            match subscription.take(REPORT_MAX) {
+            match self.subscription.as_ref()?.take(REPORT_MAX) {
                 PendingReport::Full => self.begin_full_report(reporter),
                 PendingReport::Incremental(events) => {
-                    let failed = subscription.take_failed(REPORT_MAX);
-                    let described = subscription.take_described();
-                    let tails = subscription.take_measured();
-                    self.comparisons = subscription.take_comparisons();
-                    self.holes = subscription.take_holes();
-                    let has_answers = !(described.is_empty()
-                        && tails.is_empty()
-                        && self.comparisons.is_empty()
-                        && self.holes.is_empty());
-                    if events.is_empty() && failed.is_empty() && !has_answers {
-                        return None;
-                    }
-                    let mut report =
-                        pb::ChunkReportRequest { server, described, tails, ..Default::default() };
-                    report.failed = failed.iter().map(fetch_failure).collect();
-                    self.failed_in_flight = failed;
-                    for (chunk, bytes) in subscription.take_imported() {
-                        report.imported.push(pb::ImportTraffic { chunk: chunk.raw(), bytes });
-                    }
-                    for &(replica, event) in &events {
-                        match event {
-                            CopyEvent::Present { version, in_doubt, verified } => {
-                                let chunk = reporter.store.find(replica);
-                                let copy = CopyInfo::new(replica, chunk.as_ref(), version, in_doubt);
-                                report.chunks.push(status(&copy, verified));
-                            }
-                            CopyEvent::Lost if replica.is_full_copy() => {
-                                report.lost.push(replica.chunk().raw())
-                            }
-                            CopyEvent::Lost => report.lost_parts.push(replica.into()),
-                        }
-                    }
-                    let lost = events.iter().filter(|(_, event)| *event == CopyEvent::Lost);
-                    let salvageable = lost
-                        .filter_map(|(replica, _)| Some((*replica, reporter.store.salvageable(*replica)?)));
-                    report.damaged = salvageable.map(|damaged_copy| damaged(&damaged_copy)).collect();
-                    self.in_flight = Some(PendingReport::Incremental(events));
-                    return Some(report);
+                    return self.incremental_report(reporter, server, events);
                 }
             }
         }
+
         self.in_flight = Some(PendingReport::Full);
         let page = self.full.as_mut()?.next_page(&reporter.store, server);
-        self.full.take_if(|_| page.last);
+        if page.last {
+            self.full = None;
+        }
         Some(page)
+    }
+
+    /// Returns the report with `events`, the failed fetches and the answers to commands; `None` if it would be empty.
+    fn incremental_report(
+        &mut self,
+        reporter: &Reporter,
+        server: u32,
+        events: Vec<(ReplicaId, CopyEvent)>,
+    ) -> Option<pb::ChunkReportRequest> {
+        let subscription = self.subscription.as_ref()?;
+        let failed = subscription.take_failed(REPORT_MAX);
+        let described = subscription.take_described();
+        let tails = subscription.take_measured();
+        self.comparisons = subscription.take_comparisons();
+        self.holes = subscription.take_holes();
+        let has_answers = !(described.is_empty()
+            && tails.is_empty()
+            && self.comparisons.is_empty()
+            && self.holes.is_empty());
+        if events.is_empty() && failed.is_empty() && !has_answers {
+            return None;
+        }
+
+        let mut report = pb::ChunkReportRequest { server, described, tails, ..Default::default() };
+        report.failed = failed.iter().map(fetch_failure).collect();
+        for (chunk, bytes) in subscription.take_imported() {
+            report.imported.push(pb::ImportTraffic { chunk: chunk.raw(), bytes });
+        }
+        add_events(&mut report, &reporter.store, &events);
+
+        // `on_report_result` queues these again if the report does not arrive. The leader would otherwise miss them.
+        self.failed_in_flight = failed;
+        self.in_flight = Some(PendingReport::Incremental(events));
+        Some(report)
     }
 
     /// Returns the last report in the current schema, if it has more than its released form can hold.
@@ -307,6 +307,29 @@ impl HeartbeatState {
     /// Starts the next round after a wait.
     pub fn start_round(&mut self) {
         self.phase = Phase::Register;
+    }
+}
+
+/// Adds present and lost copies to a report, and those of the lost ones that still have intact blocks.
+fn add_events(report: &mut pb::ChunkReportRequest, store: &Store, events: &[(ReplicaId, CopyEvent)]) {
+    for &(replica, event) in events {
+        match event {
+            CopyEvent::Present { version, in_doubt, verified } => {
+                let chunk = store.find(replica);
+                let copy = CopyInfo::new(replica, chunk.as_ref(), version, in_doubt);
+                report.chunks.push(status(&copy, verified));
+            }
+            CopyEvent::Lost => {
+                if replica.is_full_copy() {
+                    report.lost.push(replica.chunk().raw());
+                } else {
+                    report.lost_parts.push(replica.into());
+                }
+                if let Some(salvageable) = store.salvageable(replica) {
+                    report.damaged.push(damaged(&(replica, salvageable)));
+                }
+            }
+        }
     }
 }
 

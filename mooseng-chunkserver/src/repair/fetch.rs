@@ -1,6 +1,12 @@
 //! Fetches a copy or shard on the leader's command, and either stores it or reports the failure. The caller provides
 //! the transport: a connection or the simulated network.
 //!
+//! 1. [`Fetch::prepare`] chooses the disk, and [`Fetch::open`] begins a staged copy there, which no reader sees.
+//! 2. The caller sends [`Fetch::request`] to [`Fetch::source`], and passes the reply to [`Fetch::take`]. That verifies the
+//!    piece and appends it. These steps repeat until the copy is complete.
+//! 3. [`StagedCopy::publish`] syncs the copy, gives it its name and records an event, which `control/heartbeat.rs` reports
+//!    to the leader. A failure is reported the same way.
+//!
 //! Data that no server stores is computed. A server with a full copy encodes a shard as it sends it. Shards are decoded
 //! locally, a few rows at a time. The chunk's patches are then applied on top.
 //!
@@ -11,6 +17,7 @@ mod clone;
 mod error;
 mod pace;
 mod patched;
+mod placement;
 mod small;
 
 use std::sync::Arc;
@@ -18,9 +25,10 @@ use std::sync::Arc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, convert};
 use mooseng_protocol::{pb, schema};
-use mooseng_types::{BLOCK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
+use mooseng_types::{BLOCK_SIZE, ChunkCause, ReplicaId};
 
 pub use self::error::FetchError;
+use self::placement::Placement;
 pub(crate) use self::small::{is_small, placed_like};
 use crate::copy_events::{CopyEvents, FailedFetch};
 use crate::erasure::{ShardPieces, rows_per_request, trim_to_chunk};
@@ -31,8 +39,6 @@ use crate::store::{Chunk, Relocation, StagedCopy, Store, StoreError};
 
 /// Bytes per read request, until the link has proved fast.
 const READ_LENGTH: u32 = 256 << 10;
-/// Seconds that a copy stays in quarantine after moving to another disk; the same as for a surplus copy.
-const RETENTION_S: u64 = 24 * 3600;
 
 /// A fetch in progress. Dropping it before completion removes its files, on the dropping thread.
 #[derive(Debug)]
@@ -97,51 +103,33 @@ impl Fetch {
         command: schema::CopyChunk,
         unix_s: u64,
     ) -> Result<Option<Self>, FetchError> {
-        let deliveries = Deliveries::of(&command)
-            .filter(|_| clone::is_valid(&command))
-            .ok_or_else(|| report_failure(events, replica, &command.source, FetchError::Code))?;
-        let mut chunk = match store.find_or_place_like(replica, placed_like(replica, &command)) {
-            Ok(chunk) => chunk,
-            Err(error) => return Err(report_failure(events, replica, &command.source, error.into())),
+        let fail = |error: FetchError| report_failure(events, replica, &command.source, error);
+        let deliveries = match Deliveries::of(&command) {
+            Some(deliveries) if clone::is_valid(&command) => deliveries,
+            _ => return Err(fail(FetchError::Code)),
         };
-        let version = ChunkVersion::from_raw(command.version);
-        let mut relocation = None;
-        let is_cramped = chunk.disk().is_short_of_space();
-        if let Some((have, in_doubt)) = chunk.has(version)
-            && !(command.replace && in_doubt && have == version)
-        {
-            if !(command.replace && have == version && (chunk.is_leaving() || is_cramped)) {
-                events.report_again(replica, have, in_doubt);
+
+        let placement =
+            Placement::choose(store, replica, &command, unix_s).map_err(|error| fail(error.into()))?;
+        let (chunk, relocation) = match placement {
+            Placement::Direct(chunk) => (chunk, None),
+            Placement::Relocated { target, old } => (target, Some(old)),
+            Placement::Present { version, in_doubt } => {
+                // The leader repeats its command until a report shows the copy.
+                events.report_again(replica, version, in_doubt);
                 return Ok(None);
             }
-            let old = Relocation::new(&chunk, version, unix_s.saturating_add(RETENTION_S));
-            let placed = old.and_then(|old| Ok((old, store.place_on_other_disk(&chunk)?)));
-            let (old, target) =
-                placed.map_err(|error| report_failure(events, replica, &command.source, error.into()))?;
-            relocation = Some(old);
-            chunk = target;
-        } else if let Some((stale, _)) = chunk.published().filter(|(have, _)| is_cramped && *have < version)
-            && let Ok(old) = Relocation::new(&chunk, stale, unix_s.saturating_add(RETENTION_S))
-            && let Ok(target) = store.place_on_other_disk(&chunk)
-        {
-            // The copy left its chain because this disk was full.
-            relocation = Some(old);
-            chunk = target;
-        }
-        let gathered = match command.parts[..] {
-            [] => None,
-            _ => match convert::code(command.data_parts, command.parity_parts) {
-                Ok(code) if command.parts.len() >= code.data().into() => Some(ShardPieces::new(code)),
-                _ => return Err(report_failure(events, replica, &command.source, FetchError::Code)),
-            },
         };
-        let patch = if replica.is_full_copy() { Patches::of(&command) } else { Ok(None) };
-        let patch = patch.map_err(|_| report_failure(events, replica, &command.source, FetchError::Code))?;
-        let store = Arc::clone(store);
-        let events = Arc::clone(events);
+
+        let gathered = shard_pieces(&command).map_err(fail)?;
+        let patch = if replica.is_full_copy() {
+            Patches::of(&command).map_err(|_| fail(FetchError::Code))?
+        } else {
+            None
+        };
         Ok(Some(Self {
-            store,
-            events,
+            store: Arc::clone(store),
+            events: Arc::clone(events),
             chunk,
             relocation,
             delta: Delta::new(&command),
@@ -163,13 +151,13 @@ impl Fetch {
         }))
     }
 
-    /// Creates the files.
+    /// Begins the staged copy.
     pub(crate) fn open(&mut self) -> Result<(), FetchError> {
         let origin = mooseng_protocol::token::origin(&self.command.token);
-        let incoming =
-            StagedCopy::begin(Arc::clone(&self.chunk)).and_then(|staged| staged.with_origin(origin));
-        let incoming = incoming.map(|staged| staged.with_encoding(self.command.encoding.unwrap_or_default()));
-        self.incoming = Some(incoming.map_err(|error| self.report_failure(error.into()))?);
+        let encoding = self.command.encoding.unwrap_or_default();
+        let staged = StagedCopy::begin(Arc::clone(&self.chunk)).and_then(|staged| staged.with_origin(origin));
+        let staged = staged.map_err(|error| self.report_failure(error.into()))?;
+        self.incoming = Some(staged.with_encoding(encoding));
         self.skip_base().map_err(|error| self.report_failure(error))
     }
 
@@ -194,8 +182,13 @@ impl Fetch {
         if let Some(address) = self.delta.as_ref().and_then(Delta::address) {
             return address;
         }
-        let patch = self.patch.as_ref().and_then(Patches::source);
-        patch.unwrap_or_else(|| self.shard_source().map_or(&self.command.source, |shard| &shard.address))
+        if let Some(address) = self.patch.as_ref().and_then(Patches::source) {
+            return address;
+        }
+        match self.shard_source() {
+            Some(shard) => &shard.address,
+            None => &self.command.source,
+        }
     }
 
     /// Returns the shard to read next, when decoding.
@@ -203,7 +196,7 @@ impl Fetch {
         self.command.parts.get(self.gathered.as_ref()?.len())
     }
 
-    /// Returns the next range to read from each shard, when decoding.
+    /// Returns the offset and the length to read next from each shard, when decoding.
     fn shard_range(&self) -> Option<(u64, u64)> {
         let code = self.gathered.as_ref()?.code();
         let is_whole = self.replica().is_full_copy();
@@ -272,15 +265,16 @@ impl Fetch {
     /// Processes a reply. Returns `true` once the copy is published, or a comparison reported. An error ends the fetch and is
     /// reported to the leader.
     pub fn take(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
-        let taken = self.take_piece(reply, piece).map_err(|error| self.report_failure(error))?;
-        if taken {
+        let is_complete = self.take_piece(reply, piece).map_err(|error| self.report_failure(error))?;
+        if is_complete {
             self.events.fetched(self.replica());
         } else {
             self.skip_base().map_err(|error| self.report_failure(error))?;
         }
-        Ok(taken)
+        Ok(is_complete)
     }
 
+    /// Passes a reply to the step that has requested it. Returns whether the fetch is complete.
     fn take_piece(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         if !self.delta.as_ref().is_some_and(Delta::reads_base) {
             self.received_bytes += piece.len() as u64;
@@ -291,9 +285,10 @@ impl Fetch {
         if self.patch.as_ref().is_some_and(|patch| patch.source().is_some()) {
             return self.take_patch_piece(reply, piece);
         }
+
         let wanted = self.source_version();
         if reply.version != wanted {
-            // The copy is being written under a newer lease.
+            // The source is stale, or is being written under a newer lease. The result would mix two versions.
             return Err(FetchError::Version { found: reply.version, wanted });
         }
         if self.gathered.is_some() {
@@ -302,7 +297,13 @@ impl Fetch {
         if self.is_clone() {
             return self.take_cloned(reply, piece);
         }
+        self.take_copied(reply, piece)
+    }
+
+    /// Verifies and appends a piece that needs no decoding. Returns whether the copy is complete.
+    fn take_copied(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         let Some(incoming) = self.incoming.as_mut() else { return Ok(true) };
+        // Without this, the fetch would request the same range forever.
         if piece.is_empty() && incoming.length() < u64::from(reply.copy_length) {
             return Err(FetchError::Short);
         }
@@ -315,6 +316,7 @@ impl Fetch {
             }
             appended => appended?,
         }
+
         self.verify_at_source = false;
         self.failures = 0;
         self.length = incoming.length();
@@ -325,54 +327,64 @@ impl Fetch {
         Ok(true)
     }
 
+    /// Publishes the complete copy, unless it waits for the rest of its batch.
     fn publish(&mut self) -> Result<(), FetchError> {
         if self.is_batched && self.incoming.as_ref().is_some_and(StagedCopy::is_in_memory) {
             return Ok(());
         }
-        self.arrival().map_or(Ok(()), |arrival| Ok(self.store.publish(arrival)?))
+        if let Some(fetched) = self.take_fetched() {
+            self.store.publish(fetched)?;
+        }
+        Ok(())
     }
 
-    /// Adds one shard's piece of a range, and decodes the range once enough are present.
+    /// Verifies one shard's piece of a range, and decodes the range once enough are present. Returns whether the copy is
+    /// complete.
     fn gather(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
-        let requested = self.shard_source().map(|shard| shard.index);
-        let source = requested.and_then(|index| convert::replica(self.source_chunk(), index).ok());
-        let source = source.ok_or(FetchError::Code)?;
-        let Some((from, length)) = self.shard_range() else {
-            return Ok(true);
-        };
+        let shard = self.shard_source().ok_or(FetchError::Code)?;
+        let source = convert::replica(self.source_chunk(), shard.index).map_err(|_| FetchError::Code)?;
+        let Some((offset, length)) = self.shard_range() else { return Ok(true) };
+
+        // Decoded data gets new checksums, which would vouch for any damage in the piece.
         if !checksum::matches(source, reply.offset.into(), piece, &reply.checksums) {
-            if std::mem::replace(&mut self.verify_at_source, true) {
+            if self.verify_at_source {
                 return Err(StoreError::DamagedOnTheWay { part: source }.into());
             }
+            self.verify_at_source = true;
             return Ok(false);
         }
         self.verify_at_source = false;
         self.shard_length = self.shard_length.max(reply.copy_length.into());
-        let until = (from + length).min(reply.copy_length.into());
-        if !piece.is_empty() && u64::from(reply.offset) != from
-            || (reply.offset as usize + piece.len()) < usize::try_from(until).unwrap_or(0) && from < until
-        {
+
+        let expected_end = (offset + length).min(reply.copy_length.into());
+        let is_misplaced = !piece.is_empty() && u64::from(reply.offset) != offset;
+        let ends_early =
+            offset < expected_end && u64::from(reply.offset) + (piece.len() as u64) < expected_end;
+        if is_misplaced || ends_early {
             return Err(FetchError::Short);
         }
-        let index = source.index();
+
         let replica = self.replica();
         let Some(gathered) = self.gathered.as_mut() else { return Ok(true) };
-        gathered.add(index, &piece[..piece.len().min(length as usize)]);
+        gathered.add(source.index(), &piece[..piece.len().min(length as usize)]);
         if !gathered.is_complete() {
             return Ok(false);
         }
+
         self.failures = 0;
-        self.is_last = from + length >= self.shard_length;
-        if !replica.is_full_copy() {
+        self.is_last = offset + length >= self.shard_length;
+        if replica.is_full_copy() {
+            let span_bytes = length * u64::from(gathered.code().data());
+            let decoded = gathered.decode_chunk().ok_or(FetchError::Code)?;
+            self.append_span(trim_to_chunk(self.length, &decoded), span_bytes)
+        } else {
+            // The same pass rebuilds the shards for other servers. This server's own comes last.
             let wanted: Vec<u8> = self.deliveries.indexes().chain([replica.index()]).collect();
-            let mut decoded = gathered.rebuild_shards(&wanted).ok_or(FetchError::Code)?;
-            let local = decoded.pop().ok_or(FetchError::Code)?;
-            self.deliveries.add(from, decoded, self.is_last);
-            return self.append_decoded(&local);
+            let mut rebuilt = gathered.rebuild_shards(&wanted).ok_or(FetchError::Code)?;
+            let own = rebuilt.pop().ok_or(FetchError::Code)?;
+            self.deliveries.add(offset, rebuilt, self.is_last);
+            self.append_decoded(&own)
         }
-        let span_bytes = length * u64::from(gathered.code().data());
-        let decoded = gathered.decode_chunk().ok_or(FetchError::Code)?;
-        self.append_span(trim_to_chunk(self.length, &decoded), span_bytes)
     }
 
     /// Appends locally decoded data. Returns `true` if the copy is complete.
@@ -400,8 +412,15 @@ impl Fetch {
             self.found_damage |= is_damage && !delta.reads_base();
             // Only a whole read can use parity, or combine the intact blocks of damaged copies.
             let has_spares = self.found_damage || self.gathered.is_some();
-            return delta.failed() || self.delta.take_if(|_| has_spares).is_some();
+            if delta.failed() {
+                return true;
+            }
+            if has_spares {
+                self.delta = None;
+            }
+            return has_spares;
         }
+
         self.found_damage |= is_damage;
         let is_clone = self.is_clone();
         if let Some(patch) = self.patch.as_mut().filter(|patch| patch.source().is_some()) {
@@ -410,9 +429,28 @@ impl Fetch {
         if !self.found_damage && !is_clone {
             return false;
         }
-        // Move the source to the back so that later ranges start with one that works.
+
+        let spares = self.rotate_sources();
+        self.verify_at_source = false;
+        self.failures += 1;
+        if self.failures <= spares {
+            return true;
+        }
+
+        // No source has the whole range intact, but each block may be intact on one of them.
+        if self.length < self.by_block_until || !self.found_damage {
+            return false;
+        }
+        self.failures = 0;
+        self.by_block_until = self.length + self.piece_bytes;
+        self.gathered = self.gathered.take().map(|gathered| ShardPieces::new(gathered.code()));
+        true
+    }
+
+    /// Moves the failed source to the back, so that later ranges start with one that works. Returns the number of spares.
+    fn rotate_sources(&mut self) -> usize {
         let command = &mut self.command;
-        let spares = match &self.gathered {
+        match &self.gathered {
             Some(gathered) => {
                 command.parts[gathered.len()..].rotate_left(1);
                 command.parts.len() - usize::from(gathered.code().data())
@@ -422,19 +460,7 @@ impl Fetch {
                 command.source = command.fallbacks.remove(0);
                 command.fallbacks.len()
             }
-        };
-        self.verify_at_source = false;
-        self.failures += 1;
-        if self.failures <= spares {
-            return true;
         }
-        if self.length < self.by_block_until || !self.found_damage {
-            return false;
-        }
-        self.failures = 0;
-        self.by_block_until = self.length + self.piece_bytes;
-        self.gathered = self.gathered.take().map(|gathered| ShardPieces::new(gathered.code()));
-        true
     }
 
     /// Ends the fetch after a timeout or an error from the source, and reports it to the leader.
@@ -445,6 +471,17 @@ impl Fetch {
     fn report_failure(&self, error: FetchError) -> FetchError {
         self.report_traffic();
         report_failure(&self.events, self.replica(), self.source(), error)
+    }
+}
+
+/// Returns the collector for the pieces of shards, if the command names shards as its sources.
+fn shard_pieces(command: &schema::CopyChunk) -> Result<Option<ShardPieces>, FetchError> {
+    if command.parts.is_empty() {
+        return Ok(None);
+    }
+    match convert::code(command.data_parts, command.parity_parts) {
+        Ok(code) if command.parts.len() >= code.data().into() => Ok(Some(ShardPieces::new(code))),
+        _ => Err(FetchError::Code),
     }
 }
 

@@ -1,16 +1,19 @@
 //! Serves one connection. Its reader receives requests and payloads, forwards them down the chain and queues the work
 //! on the disk's threads. The reader blocks on a full queue, a server-side copy and a change of a disk's state, never on
 //! other disk I/O. Request semantics are in `service/request.rs`.
+//!
+//! [`Connection::route`] hands each request to a child module: `change` for writes and syncs, `read` for reads.
 
+mod administration;
+mod change;
 mod copy;
 mod group;
 mod payload;
+mod read;
 mod service;
 
 use std::cell::Cell;
-use std::io::IoSlice;
 use std::sync::Arc;
-use std::time::Duration;
 
 use mooseng_env::{Threads, nonce};
 use mooseng_protocol::frame::Frame;
@@ -30,22 +33,15 @@ use crate::runtime::backups::BackupService;
 use crate::runtime::credentials::Credentials;
 use crate::runtime::link_order::{LinkOrder, is_chain_link};
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
-use crate::runtime::pending_reply::{PendingReply, check_responsive};
 use crate::runtime::trace::{Awaited, Trace};
 use crate::runtime::write_chain::Routing;
 use crate::scheduler::{Owner, Ticket};
-use crate::service::admin::{self, Admin, AdminReply};
-use crate::service::change::Change;
+use crate::service::admin::{self, Admin};
 use crate::service::completion::fault;
-use crate::service::disk_admin::{DiskAdmin, DiskReply};
-use crate::service::request::{Read, Request, Tokens, Work};
+use crate::service::disk_admin::DiskAdmin;
+use crate::service::request::{Request, Tokens, Work};
 use crate::service::short_circuit::ShortCircuitRequest;
 use crate::service::tokens::Presenter;
-use crate::store::{ReadBytes, ReadResult};
-use mooseng_env::BufferPool;
-
-/// After a read has waited this long for its disk, a system call checks that its client still waits.
-const LONG_QUEUED: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends or its socket is shut down, then waits for requests in flight. Its `number` rises
 /// with each accepted connection. `admit` may refuse an authenticated peer, and `on_welcomed` follows if it does not.
@@ -152,43 +148,54 @@ struct Connection {
     routing: Routing,
 }
 
+/// Why a request has failed before it was queued.
+enum Failure {
+    /// The sender gets this error, and the connection continues.
+    Request(CallError),
+    /// The connection ends.
+    Connection(TransportError),
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        Self::Request(error)
+    }
+}
+
+impl From<TransportError> for Failure {
+    fn from(error: TransportError) -> Self {
+        Self::Connection(error)
+    }
+}
+
 impl Connection {
+    /// Receives requests until the connection ends.
     fn run(&mut self, reader: &mut FrameReader) -> Result<(), TransportError> {
         loop {
             let frame = reader.receive()?;
             let _span = self.trace.begin(frame.header).entered();
-            let request = self.outbox.begin_request(frame.header);
+            let in_flight = self.outbox.begin_request(frame.header);
             if self.outbox.is_retired() {
                 // The client repeats the request on a new connection. A write that ran here too could overtake a later one.
-                self.outbox.refuse(request, &fault(ChunkCause::Busy, "the idle connection was closed"));
+                self.outbox.refuse(in_flight, &fault(ChunkCause::Busy, "the idle connection was closed"));
                 return Ok(());
             }
-            match self.handle(request, &frame, reader) {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => self.outbox.refuse(request, &error),
-                Err(error) => {
+
+            match self.route(in_flight, &frame, reader) {
+                Ok(()) => {}
+                Err(Failure::Request(error)) => {
+                    if matches!(error, CallError::Chunk { cause: ChunkCause::TokenInvalid, .. }) {
+                        self.service.rpc_metrics.rejections().forbidden(&self.principal.to_string(), &error);
+                    }
+                    self.outbox.refuse(in_flight, &error);
+                }
+                Err(Failure::Connection(error)) => {
                     // The payload was cut short. The reply is unlikely to arrive, but it completes the request locally.
-                    self.outbox.refuse(request, &stopping());
+                    self.outbox.refuse(in_flight, &stopping());
                     return Err(error);
                 }
             }
         }
-    }
-
-    /// Handles one request. The outer error fails the connection, the inner one only the request.
-    fn handle(
-        &mut self,
-        in_flight: InFlight,
-        frame: &Frame,
-        reader: &mut FrameReader,
-    ) -> Result<Result<(), CallError>, TransportError> {
-        let handled = self.route(in_flight, frame, reader);
-        if let Ok(Err(error @ CallError::Chunk { cause: mooseng_types::ChunkCause::TokenInvalid, .. })) =
-            &handled
-        {
-            self.service.rpc_metrics.rejections().forbidden(&self.principal.to_string(), error);
-        }
-        handled
     }
 
     /// Checks that the peer may send this kind of request.
@@ -222,134 +229,68 @@ impl Connection {
         Ok(())
     }
 
-    fn route(
+    /// Starts a request. After `Ok`, its handler sends the reply, usually later and from another thread.
+    fn route(&mut self, in_flight: InFlight, frame: &Frame, reader: &mut FrameReader) -> Result<(), Failure> {
+        let kind = frame.header.kind;
+        self.authorize(kind)?;
+
+        if let Some(reply) = self.answer_at_once(frame)? {
+            self.outbox.reply(in_flight, reply);
+        } else if kind == pb::CopyRangeRequest::KIND {
+            self.copy(in_flight, frame)?;
+        } else if kind == pb::ReadChunksRequest::KIND {
+            self.read_group(in_flight, frame)?;
+        } else if let Some(admin) = Admin::decode(kind, &frame.body) {
+            self.administer(in_flight, admin?)?;
+        } else if let Some(admin) = DiskAdmin::decode(kind, &frame.body) {
+            self.administer_disk(in_flight, &admin?)?;
+        } else {
+            self.route_data_request(in_flight, frame, reader)?;
+        }
+        Ok(())
+    }
+
+    /// Serves a request that needs no disk's threads. Returns `None` for any other.
+    fn answer_at_once(&self, frame: &Frame) -> Result<Option<Reply>, CallError> {
+        let Service { backups, clock, counters, peer_probes, store, .. } = &*self.service;
+        let reply = match frame.header.kind {
+            pb::EchoRequest::KIND => Reply::Echo(echo(admin::decode(&frame.body)?, clock.wall().raw())?),
+            schema::CheckPathsRequest::KIND => {
+                Reply::Paths(serve_check(&peer_probes.caller, &admin::decode(&frame.body)?)?)
+            }
+            pb::RestartRequest::KIND => Reply::Restart(restart(&self.service, &self.principal, frame)?),
+            kind if BackupService::takes(kind) => {
+                backups.serve(store, counters, &**clock, &self.principal, frame)?
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(reply))
+    }
+
+    /// Checks the token of a read or a change, and starts it.
+    fn route_data_request(
         &mut self,
         in_flight: InFlight,
         frame: &Frame,
         reader: &mut FrameReader,
-    ) -> Result<Result<(), CallError>, TransportError> {
-        if let Err(error) = self.authorize(frame.header.kind) {
-            return Ok(Err(error));
-        }
-        if frame.header.kind == pb::EchoRequest::KIND {
-            let reply =
-                admin::decode(&frame.body).and_then(|request| echo(request, self.service.clock.wall().raw()));
-            return Ok(reply.map(|reply| self.outbox.reply(in_flight, Reply::Echo(reply))));
-        }
-        if frame.header.kind == schema::CheckPathsRequest::KIND {
-            let caller = &self.service.peer_probes.caller;
-            let reply = admin::decode(&frame.body).and_then(|request| serve_check(caller, &request));
-            return Ok(reply.map(|reply| self.outbox.reply(in_flight, Reply::Paths(reply))));
-        }
-        if frame.header.kind == pb::RestartRequest::KIND {
-            return Ok(restart(&self.service, &self.principal, frame)
-                .map(|reply| self.outbox.reply(in_flight, Reply::Restart(reply))));
-        }
-        if BackupService::takes(frame.header.kind) {
-            let Service { backups, store, counters, clock, .. } = &*self.service;
-            let reply = backups.serve(store, counters, &**clock, &self.principal, frame);
-            return Ok(reply.map(|reply| self.outbox.reply(in_flight, reply)));
-        }
-        if frame.header.kind == pb::CopyRangeRequest::KIND {
-            return Ok(self.copy(in_flight, frame));
-        }
-        if frame.header.kind == pb::ReadChunksRequest::KIND {
-            return Ok(self.read_group(in_flight, frame));
-        }
-        if let Some(admin) = Admin::decode(frame.header.kind, &frame.body) {
-            return Ok(admin.and_then(|admin| self.administer(in_flight, admin)));
-        }
-        if let Some(admin) = DiskAdmin::decode(frame.header.kind, &frame.body) {
-            return Ok(admin.and_then(|admin| self.administer_disk(in_flight, &admin)));
-        }
-        let now = self.service.now().unix_s;
+    ) -> Result<(), Failure> {
+        let kind = frame.header.kind;
+        let now_unix_s = self.service.now().unix_s;
         let store = &self.service.store;
-        let tokens = &mut self.tokens;
-        if let Some(short_circuit) =
-            ShortCircuitRequest::admit(frame.header.kind, &frame.body, store, tokens, now)
+        if let Some(admitted) =
+            ShortCircuitRequest::admit(kind, &frame.body, store, &mut self.tokens, now_unix_s)
         {
-            return Ok(short_circuit.and_then(|service| self.open_short_circuit(in_flight, service)));
+            return Ok(self.open_short_circuit(in_flight, admitted?)?);
         }
-        let admitted = Request::decode(frame.header.kind, &frame.body).and_then(|mut request| {
-            let work = request.admit(store, tokens, now, frame.payload_length)?;
-            let next = request.take_next()?;
-            Ok((request, work, next))
-        });
-        let (request, change, next) = match admitted {
-            Ok((_, Work::Read(read), _)) => return Ok(self.read(in_flight, read)),
-            Ok((request, Work::Change(change), next)) => (request, change, next),
-            Err(error) => return Ok(Err(error)),
-        };
-        self.change(in_flight, reader, &request, change, next)
-    }
 
-    /// Receives the payload of a change, queues the change for its disk, and forwards it to the `next` server.
-    fn change(
-        &self,
-        in_flight: InFlight,
-        reader: &mut FrameReader,
-        request: &Request,
-        change: Change,
-        next: Option<pb::ServerAddress>,
-    ) -> Result<Result<(), CallError>, TransportError> {
-        let store = &self.service.store;
-        let (disk, ticket) = change.queue(store);
-        let Some(pool) = self.service.pools.get(disk) else { return Ok(Err(stopping())) };
-        if let Err(error) = check_responsive(&store.disks()[disk]) {
-            return Ok(Err(error));
+        let mut request = Request::decode(kind, &frame.body)?;
+        let work = request.admit(store, &mut self.tokens, now_unix_s, frame.payload_length)?;
+        // From here on, `request` is the one that the next server gets.
+        let next_server = request.take_next()?;
+        match work {
+            Work::Read(read) => Ok(self.read(in_flight, read)?),
+            Work::Change(change) => self.change(in_flight, reader, &request, change, next_server),
         }
-        let payload = if request.has_payload() {
-            let downstream = request.downstream_count() + usize::from(next.is_some());
-            let buffers = pool.write_buffers(downstream, reader.payload_left());
-            let buffer = payload::receive(reader, buffers)?;
-            self.service.rpc_metrics.byte_counters().received(buffer.len());
-            Some(Arc::new(buffer))
-        } else {
-            None
-        };
-        // The turn lasts until the change is queued and forwarded, so that its repetition cannot pass it.
-        let turn = self.order.admit();
-        if turn.is_none() || self.is_replaced() {
-            return Err(TransportError::Closed { peer: reader.peer().to_owned() });
-        }
-        let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, request, next.is_some());
-        let service = Arc::clone(&self.service);
-        let number = self.service.replies[disk].add(&completion);
-        let bytes = payload.clone();
-        let wait = self.trace.wait();
-        let queued = change.announce();
-        let job = move || {
-            let awaited = Awaited::Disk(service.store.disks()[disk].root());
-            let done = wait.run(awaited, || execute(&service, &change, bytes.as_deref()));
-            drop(queued);
-            service.replies[disk].finish(number, done);
-        };
-        // Queue the local write first so that it overlaps with forwarding.
-        if pool.submit(ticket, job).is_err() {
-            self.service.replies[disk].finish(number, Err(stopping()));
-            completion.finish_downstream(Ok(()));
-            return Ok(Ok(()));
-        }
-        if let Some(next) = next {
-            let slices = payload.as_deref().map(|bytes| [IoSlice::new(bytes)]);
-            let slices = slices.as_ref().map_or(&[][..], |slices| slices);
-            let wait = self.trace.wait();
-            let awaited = Awaited::NextServer(next.server);
-            let reporting = Arc::clone(&completion);
-            let report = Arc::new(move || reporting.report_progress());
-            self.service.chain.forward(&next, self.routing, request, slices, report, move |done| {
-                wait.end(awaited);
-                completion.finish_downstream(done);
-            });
-        }
-        Ok(Ok(()))
-    }
-
-    /// Whether this connection is closed and its sender may have opened another. Requests that were still buffered are
-    /// repeated there, so running them here too could undo a later write.
-    fn is_replaced(&self) -> bool {
-        let accepted = self.service.counters.accepted.get();
-        self.accepted.replace(accepted) != accepted && is_hung_up(&self.socket)
     }
 
     fn copy(&mut self, in_flight: InFlight, frame: &Frame) -> Result<(), CallError> {
@@ -360,41 +301,6 @@ impl Connection {
             copy::serve(&self.service, &mut self.tokens, self.routing, request, &report)
         })?;
         self.outbox.reply(in_flight, Reply::Copy(reply));
-        Ok(())
-    }
-
-    fn administer(&self, in_flight: InFlight, admin: Admin) -> Result<(), CallError> {
-        let service = Arc::clone(&self.service);
-        let outbox = Arc::clone(&self.outbox);
-        let disk = admin.disk(&service.store)?;
-        let action =
-            admin.describe().map(|what| audit::action(&service.greeting.name, &self.principal, &what));
-        let job = move || match admin.execute(&service.store, &service.scrubbers, service.now()) {
-            Ok(AdminReply::Done) => {
-                service.audit.record(action);
-                outbox.reply(in_flight, Reply::Done);
-            }
-            Ok(AdminReply::Measured(total)) => outbox.reply(in_flight, Reply::Measured(total)),
-            Ok(AdminReply::List(list)) => outbox.reply(in_flight, Reply::Quarantine(list)),
-            Err(error) => outbox.refuse(in_flight, &error),
-        };
-        self.run_on_disk(disk, Owner::Server, job)
-    }
-
-    /// Runs on this thread, because a removal waits for the jobs on the disk's threads.
-    fn administer_disk(&self, in_flight: InFlight, admin: &DiskAdmin) -> Result<(), CallError> {
-        let service = &self.service;
-        let reply = match admin.execute(service.disk_changes())? {
-            DiskReply::Done => Reply::Done,
-            DiskReply::List(mut list) => {
-                list.rpc_metrics = Some((&service.rpc_metrics.snapshot()).into());
-                list.repair = Some(service.counters.repair());
-                Reply::Disks(list)
-            }
-        };
-        let action = |what: String| audit::action(&service.greeting.name, &self.principal, &what);
-        service.audit.record(admin.describe().map(action));
-        self.outbox.reply(in_flight, reply);
         Ok(())
     }
 
@@ -417,92 +323,6 @@ impl Connection {
         }
         Ok(())
     }
-
-    fn open_short_circuit(
-        &self,
-        in_flight: InFlight,
-        short_circuit: ShortCircuitRequest,
-    ) -> Result<(), CallError> {
-        // A socket of that name on this machine would belong to another process.
-        if !self.is_local {
-            self.outbox.reply(in_flight, Reply::ShortCircuit(pb::LendCopyReply::default()));
-            return Ok(());
-        }
-        let service = Arc::clone(&self.service);
-        let outbox = Arc::clone(&self.outbox);
-        check_responsive(short_circuit.chunk.disk())?;
-        let disk = self.service.store.disk_index(&short_circuit.chunk);
-        let owner = short_circuit.owner;
-        let job = move || match short_circuit.execute(service.clock.monotonic()) {
-            Ok(reply) => outbox.reply(in_flight, Reply::ShortCircuit(reply)),
-            Err(error) => outbox.refuse(in_flight, &error),
-        };
-        self.run_on_disk(Some(disk), owner, job)
-    }
-
-    fn read(&self, in_flight: InFlight, read: Read) -> Result<(), CallError> {
-        let service = Arc::clone(&self.service);
-        let outbox = Arc::clone(&self.outbox);
-        check_responsive(read.chunk.disk())?;
-        let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
-        let buffers = Arc::clone(&pool.read_buffers);
-        let wait = self.trace.wait();
-        let ticket = read.ticket();
-        let socket = Arc::clone(&self.socket);
-        let queued_at = service.clock.monotonic();
-        let job = move || {
-            let now = service.clock.monotonic();
-            // A client repeats a read that has timed out. An overloaded disk would soon serve only reads that have no reader.
-            if now >= queued_at + LONG_QUEUED && is_hung_up(&socket) {
-                let message = "the client has hung up while its read waited for the disk".into();
-                return outbox.refuse(in_flight, &CallError::Unavailable { message });
-            }
-            let execute = || read.execute(&service.store, now, &buffers);
-            let done = wait
-                .run(Awaited::Disk(read.chunk.disk().root()), execute)
-                .and_then(|result| reply_to_read(&outbox, in_flight, result, &buffers));
-            if let Err(error) = done {
-                outbox.refuse(in_flight, &error);
-            }
-        };
-        pool.submit(ticket, job).map_err(|_| stopping())
-    }
-}
-
-fn execute(
-    service: &Service,
-    change: &Change,
-    payload: Option<&mooseng_env::Buffer>,
-) -> Result<(), CallError> {
-    let payload = payload.map_or(&[][..], |buffer| buffer);
-    change.execute(&service.store, service.clock.monotonic(), payload)
-}
-
-fn split_result(result: ReadResult) -> (pb::ReadChunkReply, ReadBytes) {
-    let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
-    let reply = pb::ReadChunkReply {
-        version: result.version.raw(),
-        copy_length: small(result.copy_length),
-        offset: small(result.offset),
-        checksums: result.checksums,
-    };
-    (reply, result.bytes)
-}
-
-fn reply_to_read(
-    outbox: &Outbox,
-    in_flight: InFlight,
-    result: ReadResult,
-    buffers: &Arc<BufferPool>,
-) -> Result<(), CallError> {
-    let (reply, bytes) = split_result(result);
-    let payload = match bytes {
-        ReadBytes::Nothing => None,
-        ReadBytes::Memory { buffer, from, length } => Some((buffer, from, length)),
-        ReadBytes::File(bytes) => return Ok(outbox.reply_with_file(in_flight, reply, bytes, buffers)?),
-    };
-    outbox.reply(in_flight, Reply::Read(reply, payload));
-    Ok(())
 }
 
 pub(crate) fn stopping() -> CallError {

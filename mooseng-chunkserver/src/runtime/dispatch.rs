@@ -10,7 +10,7 @@ use mooseng_types::{CellId, ReplicaId};
 
 use mooseng_protocol::pb;
 
-use crate::control::command::{self, Command, QuarantineTarget};
+use crate::control::command::{self, Command, QuarantineTarget, ReconcileTarget};
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::runtime::connection::Service;
 use crate::runtime::fetcher::Fetcher;
@@ -77,76 +77,91 @@ impl Dispatcher {
 
     /// Dispatches a push from a master without blocking, for the cells in which that master is obeyed.
     pub(crate) fn dispatch(&self, kind: u16, body: &Bytes, is_obeyed: impl Fn(CellId) -> bool) {
-        match Command::decode(kind, body).and_then(|command| command.limited_to(is_obeyed)) {
-            Some(Command::Delete(replicas)) => {
+        let Some(command) = Command::decode(kind, body) else { return };
+        // A deposed leader may not know that it is, and must not delete or replace copies.
+        let Some(command) = command.limited_to(is_obeyed) else { return };
+        match command {
+            Command::Copy(replica, command) => self.fetcher.enqueue(replica, *command),
+            Command::Verify(replicas) => self.verify(replicas),
+            Command::Quarantine(copies, keep_s) => self.quarantine(copies, keep_s),
+            Command::Delete(replicas) => {
                 self.run_per_disk(&replicas, SHARED_BATCH, |replica| *replica, command::delete_all)
             }
-            Some(Command::Quarantine(copies, keep_s)) => {
-                let until_unix_s = self.service.now().unix_s.saturating_add(keep_s);
-                let act = move |store: &Store, events: &CopyEvents, batch: &[QuarantineTarget]| {
-                    command::quarantine_all(store, events, batch, until_unix_s)
-                };
-                let (packed, others): (Vec<_>, Vec<_>) =
-                    copies.into_iter().partition(|copy| self.service.store.may_bundle(copy.replica));
-                self.run_per_disk(&packed, SHARED_BATCH, |copy| copy.replica, act);
-                self.run_per_disk(&others, QUARANTINE_BATCH, |copy| copy.replica, act);
-            }
-            Some(Command::Measure(copy, opened)) => self.run_per_disk(
-                &[copy],
-                1,
-                |copy| *copy,
-                move |store, events, _| command::measure(store, events, copy, opened),
-            ),
-            Some(Command::Describe(shards)) => {
+            Command::Describe(shards) => {
                 self.run_per_disk(&shards, QUARANTINE_BATCH, |shard| *shard, command::describe_all)
             }
-            Some(Command::Verify(replicas)) => {
-                let Service { store, events, scrubbers, .. } = &*self.service;
-                let queued = replicas
-                    .into_iter()
-                    .filter_map(|replica| command::verify(store, events, scrubbers, replica));
-                let disks: BTreeSet<usize> = queued.collect();
-                for disk in disks {
-                    start_scrubber(&self.service, disk);
-                }
-            }
-            Some(Command::Reconcile(copy)) => {
-                let now = self.service.now().mono;
-                self.run_per_disk(
-                    &[copy],
-                    1,
-                    |copy| copy.replica,
-                    move |store, events, batch| {
-                        for copy in batch {
-                            command::reconcile(store, events, copy, now);
-                        }
-                    },
-                );
-            }
-            Some(Command::Copy(replica, command)) => self.fetcher.enqueue(replica, *command),
-            Some(Command::Void(voiding)) => self.service.store.voided_tokens.set(voiding),
-            None => {}
+            Command::Reconcile(target) => self.reconcile(target),
+            Command::Measure(replica, opened) => self.measure(replica, opened),
+            Command::Void(voiding) => self.service.store.voided_tokens.set(voiding),
         }
+    }
+
+    /// Has the scrubbers of their disks verify copies, and report them.
+    fn verify(&self, replicas: Vec<ReplicaId>) {
+        let Service { store, events, scrubbers, .. } = &*self.service;
+        let mut disks = BTreeSet::new();
+        for replica in replicas {
+            if let Some(disk) = command::verify(store, events, scrubbers, replica) {
+                disks.insert(disk);
+            }
+        }
+        for disk in disks {
+            start_scrubber(&self.service, disk);
+        }
+    }
+
+    fn quarantine(&self, copies: Vec<QuarantineTarget>, keep_s: u64) {
+        let until_unix_s = self.service.now().unix_s.saturating_add(keep_s);
+        let act = move |store: &Store, events: &CopyEvents, batch: &[QuarantineTarget]| {
+            command::quarantine_all(store, events, batch, until_unix_s)
+        };
+        let (packed, others): (Vec<_>, Vec<_>) =
+            copies.into_iter().partition(|copy| self.service.store.may_bundle(copy.replica));
+        self.run_per_disk(&packed, SHARED_BATCH, |copy| copy.replica, act);
+        self.run_per_disk(&others, QUARANTINE_BATCH, |copy| copy.replica, act);
+    }
+
+    fn reconcile(&self, target: ReconcileTarget) {
+        let now = self.service.now().mono;
+        let act = move |store: &Store, events: &CopyEvents, batch: &[ReconcileTarget]| {
+            for target in batch {
+                command::reconcile(store, events, target, now);
+            }
+        };
+        self.run_per_disk(&[target], 1, |target| target.replica, act);
+    }
+
+    fn measure(&self, replica: ReplicaId, opened: u64) {
+        let act = move |store: &Store, events: &CopyEvents, _: &[ReplicaId]| {
+            command::measure(store, events, replica, opened)
+        };
+        self.run_per_disk(&[replica], 1, |replica| *replica, act);
     }
 
     /// Runs `act` for batches of up to `batch_max` copies on their disk's threads. Missing copies are reported lost.
     fn run_per_disk<T: Clone + Send + 'static>(
         &self,
-        all: &[T],
+        targets: &[T],
         batch_max: usize,
-        replica: impl Fn(&T) -> ReplicaId,
+        replica_of: impl Fn(&T) -> ReplicaId,
         act: impl Fn(&Store, &CopyEvents, &[T]) + Copy + Send + 'static,
     ) {
         let Service { store, events, pools, .. } = &*self.service;
-        let mut of_disk: Vec<Vec<T>> = pools.iter().map(|_| Vec::new()).collect();
-        for one in all {
-            match store.find(replica(one)).map(|chunk| store.disk_index(&chunk)) {
-                Some(disk) => of_disk.get_mut(disk).into_iter().for_each(|of_this| of_this.push(one.clone())),
-                None => events.record(replica(one), CopyEvent::Lost),
+        let mut by_disk: Vec<Vec<T>> = pools.iter().map(|_| Vec::new()).collect();
+        for target in targets {
+            let replica = replica_of(target);
+            let Some(chunk) = store.find(replica) else {
+                // Without a report, the leader would resend the command forever.
+                events.record(replica, CopyEvent::Lost);
+                continue;
+            };
+            if let Some(disk_targets) = by_disk.get_mut(store.disk_index(&chunk)) {
+                disk_targets.push(target.clone());
             }
         }
-        for (pool, of_this) in pools.iter().zip(of_disk) {
-            for batch in of_this.chunks(batch_max) {
+
+        for (pool, disk_targets) in pools.iter().zip(by_disk) {
+            for batch in disk_targets.chunks(batch_max) {
                 let batch = batch.to_vec();
                 let service = Arc::clone(&self.service);
                 let queued = pool.submit_background(move || act(&service.store, &service.events, &batch));

@@ -95,9 +95,16 @@ struct State {
     small_repairs: FetchQueue<schema::CopyChunk>,
     small_imports: FetchQueue<schema::CopyChunk>,
     link: Link,
-    /// Unused connections to distant servers, each with its address and the time of its last use.
-    idle: Vec<(String, Duration, Pipeline)>,
+    idle: Vec<IdleConnection>,
     stopping: bool,
+}
+
+/// An unused connection to a distant server.
+#[derive(Debug)]
+struct IdleConnection {
+    address: String,
+    last_used: Duration,
+    pipeline: Pipeline,
 }
 
 impl State {
@@ -168,7 +175,9 @@ impl Fetcher {
         let state = self.lock();
         let counts = [&state.queue, &state.imports, &state.small_repairs, &state.small_imports]
             .map(FetchQueue::counts);
-        (counts.iter().map(|counts| counts.0).sum(), counts.iter().map(|counts| counts.1).sum())
+        let queued = counts.iter().map(|(queued, _)| queued).sum();
+        let running = counts.iter().map(|(_, running)| running).sum();
+        (queued, running)
     }
 
     /// Ends the fetches after their current piece.
@@ -194,25 +203,32 @@ impl Fetcher {
         self.start_batches(Kind::SmallRepair, self.limit);
         self.start_batches(Kind::SmallImport, SMALL_IMPORTS_MAX);
         while let Some((lane, replica, command)) = self.next_command() {
-            let kind = Kind::of(&command);
-            let Some(fetch) = self.prepare(replica, command) else {
-                self.lock().finished(kind, lane, replica);
-                continue;
-            };
-            let disk = fetch.disk();
-            if disk != lane && kind == Kind::Repair {
-                self.lock().queue.moved(lane, disk);
-            }
-            let fetcher = Arc::clone(self);
-            let run = move || {
-                Transfer::new(&fetcher, fetch).run();
-                fetcher.lock().finished(kind, disk, replica);
-                fetcher.start_queued();
-            };
-            if let Err(error) = self.threads.spawn("fetch", run) {
-                tracing::warn!(%error, "failed to start a thread; dropped a fetch command that the leader will resend");
-                self.lock().finished(kind, disk, replica);
-            }
+            self.start_transfer(lane, replica, command);
+        }
+    }
+
+    /// Runs the fetch for a command on a new thread. Its place in the queue is freed however it ends.
+    fn start_transfer(self: &Arc<Self>, lane: usize, replica: ReplicaId, command: schema::CopyChunk) {
+        let kind = Kind::of(&command);
+        let Some(fetch) = self.prepare(replica, command) else {
+            return self.lock().finished(kind, lane, replica);
+        };
+
+        // The disk may differ from the one that was expected when the command was queued.
+        let disk = fetch.disk();
+        if disk != lane && kind == Kind::Repair {
+            self.lock().queue.moved(lane, disk);
+        }
+
+        let fetcher = Arc::clone(self);
+        let run = move || {
+            Transfer::new(&fetcher, fetch).run();
+            fetcher.lock().finished(kind, disk, replica);
+            fetcher.start_queued();
+        };
+        if let Err(error) = self.threads.spawn("fetch", run) {
+            tracing::warn!(%error, "failed to start a thread; dropped a fetch command that the leader will resend");
+            self.lock().finished(kind, disk, replica);
         }
     }
 
@@ -279,9 +295,9 @@ impl Fetcher {
         let rtt = self.service.round_trip.get();
         let begun = clock.monotonic();
         let mut state = self.lock();
-        state.idle.retain(|(_, since, _)| begun.saturating_sub(*since) < IDLE_MAX);
-        if let Some(at) = state.idle.iter().position(|(other, ..)| other == address) {
-            return Ok(state.idle.remove(at).2);
+        state.idle.retain(|idle| begun.saturating_sub(idle.last_used) < IDLE_MAX);
+        if let Some(at) = state.idle.iter().position(|idle| idle.address == address) {
+            return Ok(state.idle.remove(at).pipeline);
         }
         drop(state);
         let (stream, _) = FrameStream::connect(address, &self.caller, CONNECT_TIMEOUT + 2 * rtt)?;
@@ -294,7 +310,7 @@ impl Fetcher {
         let mut state = self.lock();
         if pipeline.is_distant && state.idle.len() < IDLE_CONNECTIONS_MAX {
             pipeline.reset();
-            state.idle.push((address, self.service.clock.monotonic(), pipeline));
+            state.idle.push(IdleConnection { address, last_used: self.service.clock.monotonic(), pipeline });
         }
     }
 }

@@ -103,7 +103,7 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
             if disk.failed() {
                 for_job.disk_changes().check_offline_disk(&disk);
             } else {
-                disk.purge_quarantine(deletion_time.map_or(0, |time| disk.expiry_time(time)));
+                disk.space().purge_quarantine(deletion_time.map_or(0, |time| disk.expiry_time(time)));
             }
             done.store(false, Ordering::Release);
         };

@@ -133,7 +133,7 @@ impl Monitor {
 fn collect_state(samples: &mut Samples, status: &pb::DiskStatus, disk: &ChunkDisk) {
     let path = status.path.as_str();
     samples.set(&SLOW, &[path], disk.is_slow() || status.stalled);
-    let shortage = disk.shortage();
+    let shortage = disk.space().shortage();
     let is_full = !status.failed && health::is_disk_full(status.total_bytes, status.free_bytes);
     samples.set(&FULL, &[path, "bytes"], is_full && shortage.is_none());
     samples.set(&FULL, &[path, "inodes"], shortage == Some(Shortage::Inodes));
@@ -141,7 +141,7 @@ fn collect_state(samples: &mut Samples, status: &pb::DiskStatus, disk: &ChunkDis
     samples.set(&MODE, &[path, "read-write"], status.state() == pb::DiskState::ReadWrite);
     samples.set(&MODE, &[path, "read-only"], status.state() == pb::DiskState::ReadOnly);
     samples.set(&MODE, &[path, "draining"], status.state() == pb::DiskState::Draining);
-    if let Some((_, free)) = disk.inodes() {
+    if let Some((_, free)) = disk.space().inodes() {
         samples.set(&FREE_INODES, &[path], free);
     }
 }

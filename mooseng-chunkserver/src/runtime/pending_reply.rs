@@ -17,7 +17,13 @@ use crate::store::ChunkDisk;
 pub(super) struct PendingReply {
     outbox: Arc<Outbox>,
     in_flight: InFlight,
-    state: Mutex<(Completion, Option<Reply>)>,
+    state: Mutex<State>,
+}
+
+struct State {
+    completion: Completion,
+    /// The reply after a success. It is `None` once the sender has been answered, so that no second answer follows.
+    reply: Option<Reply>,
 }
 
 impl PendingReply {
@@ -34,7 +40,7 @@ impl PendingReply {
             Request::Truncate(_) => Reply::Truncate,
             Request::Deliver(_) => Reply::Done,
         };
-        let state = Mutex::new((Completion::new(forwarded), Some(reply)));
+        let state = Mutex::new(State { completion: Completion::new(forwarded), reply: Some(reply) });
         Arc::new(Self { outbox, in_flight, state })
     }
 
@@ -49,20 +55,21 @@ impl PendingReply {
     /// Tells the sender that the request is progressing. The lock keeps the report from following the reply.
     pub(super) fn report_progress(&self) {
         let state = self.state.lock();
-        if state.1.is_some() {
+        if state.reply.is_some() {
             self.outbox.report_progress(self.in_flight);
         }
     }
 
-    fn finish(&self, update: impl FnOnce(&mut Completion) -> Option<Result<(), CallError>>) {
+    /// Records one of the two results, and answers the sender if the other is there.
+    fn finish(&self, record: impl FnOnce(&mut Completion) -> Option<Result<(), CallError>>) {
         let mut state = self.state.lock();
-        let outcome = update(&mut state.0);
-        let reply = if outcome.is_some() { state.1.take() } else { None };
+        let Some(outcome) = record(&mut state.completion) else { return };
+        let Some(reply) = state.reply.take() else { return };
         drop(state);
-        match (outcome, reply) {
-            (Some(Ok(())), Some(reply)) => self.outbox.reply(self.in_flight, reply),
-            (Some(Err(error)), Some(_)) => self.outbox.refuse(self.in_flight, &error),
-            _ => {}
+
+        match outcome {
+            Ok(()) => self.outbox.reply(self.in_flight, reply),
+            Err(error) => self.outbox.refuse(self.in_flight, &error),
         }
     }
 }

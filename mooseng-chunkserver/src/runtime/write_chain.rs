@@ -145,15 +145,18 @@ impl WriteChain {
             Routing::Spread => request.downstream_count(),
         };
         let link = self.link(LinkKey { address: next.address.clone(), routing, downstream });
+
         let paths = self.dialer.caller.paths();
         if !link.is_open() && !paths.can_locate(&next.address, Role::Chunkserver, PROBE_TIMEOUT) {
             return done(Err(self.unresolved(next)));
         }
+        // The client drops the server that an error names. Without the name, it would blame this one.
         let done = move |result: Result<(), CallError>| done(result.map_err(|error| blame(server, error)));
-        let first = match link.connect(self.delay()) {
-            Ok(first) => first,
+        let first_connection = match link.connect(self.delay()) {
+            Ok(connection) => connection,
             Err(error) => return done(Err(error)),
         };
+
         let payload_bytes = payload.iter().map(|slice| slice.len()).sum();
         let forwarded = Forwarded {
             scope: Scope::of(request, payload_bytes),
@@ -162,7 +165,7 @@ impl WriteChain {
             timeout_ms: to_ms(Timeouts::of(request)),
             waiter: Waiter { report, done: Box::new(done) },
         };
-        let routed = link.route(first, forwarded);
+        let routed = link.route(first_connection, forwarded);
         if routed.wants_connection {
             self.grow(&link);
         }

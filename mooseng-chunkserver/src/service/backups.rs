@@ -96,7 +96,7 @@ impl<'a> Backups<'a> {
         }
         if *offset == 0 {
             self.discard_unfinished();
-            let dir = self.writable().max_by_key(|dir| dir.0.space_for_new_copies());
+            let dir = self.writable().max_by_key(|dir| dir.0.space().space_for_new_copies());
             dir.ok_or_else(|| io::Error::other("no disk accepts new data"))?.begin(id)?;
         }
         let continues = |dir: &BackupDir<'_>| {
@@ -113,14 +113,14 @@ impl<'a> Backups<'a> {
 
     /// Removes the oldest archives until the piece fits. The newest stays, because the new one may never be completed.
     fn make_room(&self, dir: BackupDir<'_>, request: &pb::WriteBackupRequest) -> io::Result<()> {
-        let capacity: u64 = self.0.iter().map(|dir| dir.0.space().0).sum();
+        let capacity: u64 = self.0.iter().map(|dir| dir.0.space().total_bytes()).sum();
         let limit = (capacity / 100).saturating_mul(request.space_percent.into());
         let mut archives = self.archives();
         let length = request.data.len() as u64;
         loop {
             let is_over =
                 archives.iter().map(|archive| archive.length).sum::<u64>() + request.offset + length > limit;
-            if !is_over && dir.0.free_space() >= length {
+            if !is_over && dir.0.space().free_space() >= length {
                 return Ok(());
             }
             let helps = |archive: &Archive<'_>| is_over || archive.dir.0.root() == dir.0.root();

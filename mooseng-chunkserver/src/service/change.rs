@@ -10,7 +10,7 @@ use mooseng_types::ReplicaId;
 
 use crate::scheduler::{Access, Extent, Owner, Ticket};
 use crate::service::gathered::{self, PackedWrite};
-use crate::store::{Chunk, DeliveredPiece, QueuedWrite, Store, WriteDependency, whole_blocks};
+use crate::store::{Chunk, DeliveredPiece, QueuedWrite, Store, StoreError, WriteDependency, whole_blocks};
 
 /// A modification. Modifications of one chunk must take effect in arrival order.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(crate) enum Change {
 
 impl Change {
     /// Returns the disk whose threads run the modification, and its ticket for that disk's scheduler.
-    pub(crate) fn queue(&self, store: &Store) -> (usize, Ticket) {
+    pub(crate) fn disk_and_ticket(&self, store: &Store) -> (usize, Ticket) {
         match self {
             Self::Copy(change) => {
                 let ordered_by = Some(change.chunk.id());
@@ -116,36 +116,50 @@ impl CopyChange {
     }
 
     fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
-        let chunk = &self.chunk;
-        let token = &self.token;
+        // Restored masters may have given a new chunk the id of an existing copy, which the write would destroy.
         if self.origin != 0 {
-            chunk.claim(token, self.origin)?;
+            self.chunk.claim(&self.token, self.origin)?;
         }
-        let done = match &self.kind {
-            ChangeKind::Write { offset, hole_length, checksums, sync, dependency, .. } => match hole_length {
-                0 => chunk.write(now, token, *dependency, *offset, payload, checksums),
-                _ => chunk.punch(now, token, *dependency, *offset, *hole_length),
+        let result = self.apply(store, now, payload);
+        if result.is_err() {
+            // After a failed creation, the next attempt chooses a disk again.
+            store.remove_if_gone(&self.chunk);
+        }
+        Ok(result?)
+    }
+
+    fn apply(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), StoreError> {
+        let Self { chunk, token, .. } = self;
+        match &self.kind {
+            ChangeKind::Write { offset, hole_length, checksums, sync, dependency, .. } => {
+                if *hole_length == 0 {
+                    chunk.write(now, token, *dependency, *offset, payload, checksums)?;
+                } else {
+                    chunk.punch(now, token, *dependency, *offset, *hole_length)?;
+                }
+                if *sync {
+                    chunk.sync(now, token)?;
+                }
             }
-            .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
             ChangeKind::Extents { extents, sync, dependency } => {
-                gathered::split(extents, |extent| extent.length, payload)
-                    .try_for_each(|(extent, bytes)| {
-                        chunk.write(now, token, *dependency, extent.offset.into(), bytes, &extent.checksums)
-                    })
-                    .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) })
+                for (extent, bytes) in gathered::split(extents, |extent| extent.length, payload) {
+                    chunk.write(now, token, *dependency, extent.offset.into(), bytes, &extent.checksums)?;
+                }
+                if *sync {
+                    chunk.sync(now, token)?;
+                }
             }
-            // A shard is written once, so a sync finishes it. Marking it clean keeps a power cut from leaving it in
-            // doubt.
-            ChangeKind::Sync if !chunk.id().is_full_copy() => {
-                chunk.sync(now, token).and_then(|()| chunk.clean_if_idle(now, Duration::ZERO))
+            ChangeKind::Sync => {
+                chunk.sync(now, token)?;
+                // A shard is written once, so a sync finishes it. Marking it clean keeps a power cut from leaving it in
+                // doubt.
+                if !chunk.id().is_full_copy() {
+                    chunk.clean_if_idle(now, Duration::ZERO)?;
+                }
             }
-            ChangeKind::Sync => chunk.sync(now, token),
-            ChangeKind::Truncate { length } => chunk.truncate(now, token, *length),
-            ChangeKind::Deliver(piece) => store.deliveries.take(now, chunk, piece, payload),
-        };
-        if done.is_err() {
-            store.remove_if_gone(chunk);
+            ChangeKind::Truncate { length } => chunk.truncate(now, token, *length)?,
+            ChangeKind::Deliver(piece) => store.deliveries.take(now, chunk, piece, payload)?,
         }
-        Ok(done?)
+        Ok(())
     }
 }

@@ -86,7 +86,7 @@ fn find<'a>(store: &'a Store, root: &str) -> Result<&'a Arc<ChunkDisk>, CallErro
 }
 
 fn disk_health(disk: &ChunkDisk) -> schema::DiskHealth {
-    let shortage = match disk.shortage() {
+    let shortage = match disk.space().shortage() {
         None => schema::DiskShortage::None,
         Some(Shortage::Inodes) => schema::DiskShortage::Inodes,
         Some(Shortage::Refused) => schema::DiskShortage::Refused,
@@ -100,7 +100,7 @@ fn disk_health(disk: &ChunkDisk) -> schema::DiskHealth {
         written_bytes_per_s: rates.written_bytes_per_s,
         latency_us: rates.latency.map(|latency| latency.as_micros() as u64),
         errors: disk.meter().errors.get(),
-        free_inodes: disk.inodes().map(|(_, free)| free),
+        free_inodes: disk.space().inodes().map(|(_, free)| free),
     }
 }
 
@@ -124,14 +124,14 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
             // A removed disk has not failed, and has no statistics.
             return pb::DiskStatus { path, state: state.into(), ..Default::default() };
         }
-        let (total_bytes, _) = disk.space();
+        let total_bytes = disk.space().total_bytes();
         let probe_ms = disk.latency().probe_ms();
         let scrub = scrubbers.get(number).map(Scrubber::progress).unwrap_or_default();
         let (quarantine_bytes, quarantine_copies) = disk.quarantine().totals();
         pb::DiskStatus {
             path,
             total_bytes,
-            free_bytes: disk.space_for_new_copies(),
+            free_bytes: disk.space().space_for_new_copies(),
             failed: disk.failed(),
             chunks: disk.copies(),
             quarantine_bytes,
@@ -141,10 +141,13 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
             last_complete_unix_s: scrub.last_complete_unix_s,
             damaged_found: scrub.damaged_found,
             state: state.into(),
-            reason: disk.shortage().map_or_else(|| disk.reason(), |shortage| shortage.describe().into()),
+            reason: disk
+                .space()
+                .shortage()
+                .map_or_else(|| disk.reason(), |shortage| shortage.describe().into()),
             volume: disk.volume(),
             scrub_paused: scrub.paused,
-            freeing: disk.is_freeing(),
+            freeing: disk.space().is_freeing(),
             stalled: disk.is_stalled(),
             probe_ms,
             skipped_containers: u32::try_from(disk.skipped_containers()).unwrap_or(u32::MAX),

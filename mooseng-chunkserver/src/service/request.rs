@@ -107,7 +107,7 @@ impl Request {
         now_unix_s: u64,
         payload_length: usize,
     ) -> Result<Work, CallError> {
-        let (token, chunk, index, version) = match self {
+        let (token_bytes, chunk_id, shard_index, version) = match self {
             Self::Write(request) => (&request.token, request.chunk, request.part, request.version),
             Self::Sync(request) => (&request.token, request.chunk, request.part, request.version),
             Self::Truncate(request) => (&request.token, request.chunk, request.part, request.version),
@@ -116,64 +116,66 @@ impl Request {
             Self::Extents(request) => (&request.token, request.chunk, 0, request.version),
             Self::Packed(request) => {
                 let token = tokens.check_reservation(&request.token, now_unix_s)?;
-                return Ok(Work::Change(Change::Packed(PackedWrite::admit(
-                    store,
-                    &token,
-                    request,
-                    payload_length,
-                )?)));
+                let write = PackedWrite::admit(store, &token, request, payload_length)?;
+                return Ok(Work::Change(Change::Packed(write)));
             }
         };
-        let id = convert::replica(chunk, index)?;
-        let token_bytes = token;
-        let token = tokens.check(token_bytes, id, now_unix_s)?;
-        let origin = mooseng_protocol::token::origin(token_bytes);
-        let owner = Owner::of_token(token.session, token_bytes);
+        let replica = convert::replica(chunk_id, shard_index)?;
+        let token = tokens.check(token_bytes, replica, now_unix_s)?;
+
         let kind = match self {
             Self::Read(request) => return admit_read(store, &token, request).map(Work::Read),
-            Self::Write(request) => {
-                // An empty write only makes the copy adopt the token's version.
+            Self::Deliver(request) => {
                 check_payload(payload_length, &request.checksums)?;
-                check_hole(request.hole_length as usize, payload_length)?;
-                ChangeKind::Write {
-                    offset: request.offset.into(),
-                    length: payload_length,
-                    hole_length: request.hole_length as usize,
-                    checksums: request.checksums.clone(),
-                    sync: request.sync,
-                    dependency: dependency(request.continues, request.exists),
-                }
+                return admit_delivery(store, token, request).map(Work::Change);
             }
+            Self::Write(request) => write_kind(request, payload_length)?,
             Self::Extents(request) => {
                 check_extents(&request.extents, payload_length)?;
                 let dependency = dependency(request.continues, request.exists);
                 ChangeKind::Extents { extents: request.extents.clone(), sync: request.sync, dependency }
             }
-            Self::Packed(_) => unreachable!("a packed write is admitted with its reservation's token"),
-            Self::Deliver(request) => {
-                check_payload(payload_length, &request.checksums)?;
-                return admit_delivery(store, token, request).map(Work::Change);
-            }
             Self::Sync(_) => ChangeKind::Sync,
             Self::Truncate(request) => ChangeKind::Truncate { length: request.length.into() },
+            Self::Packed(_) => unreachable!("a packed write is admitted with its reservation's token"),
         };
+
         // Version 0 means the token's version.
         if !token.write || (version != 0 && version != token.version.raw()) {
             let message = "the token does not allow writing this version of the chunk";
             return Err(fault(ChunkCause::TokenInvalid, message));
         }
         tokens.check_voiding(store, &token, now_unix_s)?;
-        let chunk = match store.find(id) {
+
+        let chunk = match store.find(replica) {
             Some(chunk) => chunk,
-            None if token.create && !kind.expects_data() => store.find_or_place(id)?,
-            None => return Err(StoreError::NotFound { part: id }.into()),
+            None if token.create && !kind.expects_data() => store.find_or_place(replica)?,
+            // A new copy would have a hole where the earlier data belongs.
+            None => return Err(StoreError::NotFound { part: replica }.into()),
         };
+        let origin = mooseng_protocol::token::origin(token_bytes);
+        let owner = Owner::of_token(token.session, token_bytes);
         Ok(Work::Change(Change::Copy(CopyChange { chunk, token, owner, origin, kind })))
     }
 }
 
 pub(crate) fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
     R::decode(body.clone()).map_err(|error| CallError::Rejected { message: format!("{}: {error}", R::NAME) })
+}
+
+/// Checks the lengths of a write, which may be empty: it then only makes the copy adopt the token's version.
+fn write_kind(request: &pb::WriteChunkRequest, payload_length: usize) -> Result<ChangeKind, CallError> {
+    let hole_length = request.hole_length as usize;
+    check_payload(payload_length, &request.checksums)?;
+    check_hole(hole_length, payload_length)?;
+    Ok(ChangeKind::Write {
+        offset: request.offset.into(),
+        length: payload_length,
+        hole_length,
+        checksums: request.checksums.clone(),
+        sync: request.sync,
+        dependency: dependency(request.continues, request.exists),
+    })
 }
 
 fn dependency(continues: bool, exists: bool) -> WriteDependency {
@@ -228,7 +230,9 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
     let encoded = shard_to_encode(token.part, read)?;
     let replica = if encoded.is_some() { ReplicaId::full_copy(token.part.chunk()) } else { token.part };
     let chunk = store.find(replica).ok_or(StoreError::NotFound { part: replica })?;
+
     let range = ReadRequest {
+        // A copy that has missed a committed version must not supply its old data.
         oldest: ChunkVersion::from_raw(read.version).max(token.base_version),
         offset: read.offset.into(),
         length: read.length.into(),
@@ -238,7 +242,8 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
     };
     let exact_version = is_exact(&read.token).then_some(token.version);
     let owner = Owner::of_token(token.session, &read.token);
-    Ok(Read { chunk, owner, range, exact_version, encoded, digested: digests::sections(&read.digests_of)? })
+    let digested = digests::sections(&read.digests_of)?;
+    Ok(Read { chunk, owner, range, exact_version, encoded, digested })
 }
 
 /// Returns the shard to encode from a full copy, or `None` for a read of stored data.
@@ -302,33 +307,45 @@ impl Read {
         buffers: &Arc<BufferPool>,
     ) -> Result<ReadResult, CallError> {
         let result = self.read(store, now, buffers)?;
-        if let Some(version) = self.exact_version.filter(|version| *version != result.version) {
-            return Err(fault(
-                ChunkCause::Stale,
-                format!("{} has changed since version {version}", self.chunk.id()),
-            ));
+        if let Some(version) = self.exact_version
+            && version != result.version
+        {
+            let message = format!("{} has changed since version {version}", self.chunk.id());
+            return Err(fault(ChunkCause::Stale, message));
         }
         Ok(result)
     }
 
+    /// Returns what the request asks for: a shard that is encoded from the copy, stored data, or its digests.
     fn read(&self, store: &Store, now: Duration, buffers: &Arc<BufferPool>) -> Result<ReadResult, CallError> {
-        if let Some(replica) = self.encoded {
-            return Ok(replica.read(&self.chunk, now, &self.range, buffers)?);
+        if let Some(shard) = self.encoded {
+            return Ok(shard.read(&self.chunk, now, &self.range, buffers)?);
         }
-        let read = |range: &ReadRequest| match self.chunk.read(now, range, buffers) {
-            broken @ Err(StoreError::Broken { .. }) => {
-                store.read_salvaged(&self.chunk, range, buffers).unwrap_or(broken)
-            }
-            answer => answer,
-        };
         if self.digested.is_empty() {
-            return Ok(read(&self.range)?);
+            return Ok(self.read_stored(store, now, &self.range, buffers)?);
         }
         digests::read(self.chunk.id(), &self.digested, buffers, |section| {
-            let offset = section.start;
             let length = section.end - section.start;
-            Ok(read(&ReadRequest { offset, length, verify: true, ..self.range })?)
+            let range = ReadRequest { offset: section.start, length, verify: true, ..self.range };
+            Ok(self.read_stored(store, now, &range, buffers)?)
         })
+    }
+
+    fn read_stored(
+        &self,
+        store: &Store,
+        now: Duration,
+        range: &ReadRequest,
+        buffers: &Arc<BufferPool>,
+    ) -> Result<ReadResult, StoreError> {
+        let result = self.chunk.read(now, range, buffers);
+        // A damaged copy still serves its intact blocks, because no other copy may have them intact.
+        if matches!(result, Err(StoreError::Broken { .. }))
+            && let Some(salvaged) = store.read_salvaged(&self.chunk, range, buffers)
+        {
+            return salvaged;
+        }
+        result
     }
 }
 

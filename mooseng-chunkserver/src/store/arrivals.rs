@@ -87,7 +87,7 @@ impl Store {
             let mut here: Vec<Locked<'_>> = here.map(|(old, state)| (&old.chunk, state)).collect();
             bundle(disk, &mut here, until_unix_s);
             for (chunk, state) in here.iter_mut().filter(|(_, state)| state.phase == Phase::Present) {
-                chunk.quarantine_replaced(state, until_unix_s);
+                chunk.quarantine_handler().quarantine_replaced(state, until_unix_s);
             }
         }
     }

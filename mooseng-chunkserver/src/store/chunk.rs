@@ -5,8 +5,10 @@
 //! until all permits are released, and new permits wait behind it.
 
 pub(super) mod bundling;
+mod change;
 mod describe;
 mod failure;
+mod files;
 pub(super) mod idle;
 mod open;
 mod origin;
@@ -33,6 +35,7 @@ use mooseng_protocol::token::Token;
 use mooseng_types::{BLOCK_SIZE, ChunkVersion, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 
+use self::overwrite::VerifiedBlocks;
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
 use super::open_copies::{Closable, OpenCopies};
@@ -131,13 +134,13 @@ pub(super) struct OpenCopy {
     pub(super) synced: u64,
     pub(super) last_write: Duration,
     /// The sequentially written range whose write-back has not started.
-    pub(super) writeback_range: (u64, u64),
+    pub(super) writeback_range: Range<u64>,
     /// Where the last read ended, to detect sequential readers.
     pub(super) read_end: u64,
     /// Tracks reads that bypassed the page cache.
     pub(super) past_cache: CacheBypass,
     /// The blocks that an overwrite need not verify again.
-    pub(super) verified: overwrite::VerifiedBlocks,
+    pub(super) verified: VerifiedBlocks,
     /// The sidecar of a dirty copy, kept open for its running checksums.
     pub(super) sidecar: Option<Arc<dyn DiskFile>>,
 }

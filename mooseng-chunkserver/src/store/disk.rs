@@ -10,6 +10,7 @@ mod expiry;
 mod faults;
 mod files;
 mod latency;
+mod layout;
 mod meter;
 mod mount_marker;
 mod packs;
@@ -192,9 +193,9 @@ impl ChunkDisk {
         self.disk.sync_dir(&self.root)?;
         self.damaged.load()?;
         // This comes first: a copy half-way into quarantine must not look absent.
-        self.quarantine.recover(|replica| self.paths(replica))?;
+        self.quarantine.recover(|replica| self.layout().paths(replica))?;
         self.open_packs(&identity)?;
-        self.measure()
+        self.space().measure()
     }
 
     fn read_fingerprint(&self) -> io::Result<Fingerprint> {
@@ -223,6 +224,11 @@ impl ChunkDisk {
     /// The disk's directory.
     pub(crate) fn root(&self) -> &Path {
         &self.root
+    }
+
+    /// Returns the id of its file system, which other disks and servers may share; 0 if unknown.
+    pub(crate) fn volume(&self) -> u64 {
+        self.volume.load(Ordering::Relaxed)
     }
 
     /// Returns the administrative state.
@@ -254,16 +260,16 @@ impl ChunkDisk {
 
     /// Probes the disk and measures its free space; an error takes it out of service. May block if the disk hangs.
     pub(crate) fn probe(&self) {
-        let shortage = self.shortage();
-        if let Err(error) = self.check_mounted().and_then(|()| self.measure()) {
+        let shortage = self.space().shortage();
+        if let Err(error) = self.check_mounted().and_then(|()| self.space().measure()) {
             self.fail(&error);
         } else if !self.failed()
-            && let Err(error) = self.check_refusals()
+            && let Err(error) = self.space().check_refusals()
             && !out_of_files(&error)
         {
             self.fail(&error);
         }
-        self.log_shortage(shortage);
+        self.space().log_shortage(shortage);
         self.freeing_probes.update(Ordering::Relaxed, Ordering::Relaxed, |left| left.saturating_sub(1));
         if let Some(packs) = self.packs.get() {
             packs.recount_skipped();

@@ -162,13 +162,15 @@ impl Store {
         if let Some((other, (version, is_in_doubt))) = self.find(chunk.id()).zip(chunk.published()) {
             // Of two copies with one version, only one in doubt may lack data that was closed but not synced.
             let wins_a_tie = !is_in_doubt && other.published().is_some_and(|(_, is_in_doubt)| is_in_doubt);
-            other.quarantine_duplicate(|own| own < version || (own == version && wins_a_tie), until_unix_s);
+            other
+                .quarantine_handler()
+                .quarantine_duplicate(|own| own < version || (own == version && wins_a_tie), until_unix_s);
         }
         let mut index = self.lock();
         if index.get(chunk.id()).is_some_and(|other| other.published().is_some()) {
             // This costs several syncs, and every request needs the index.
             drop(index);
-            return chunk.quarantine_duplicate(|_| true, until_unix_s);
+            return chunk.quarantine_handler().quarantine_duplicate(|_| true, until_unix_s);
         }
         if let Some((version, in_doubt)) = chunk.published() {
             self.events.record(chunk.id(), CopyEvent::Present { version, in_doubt, verified: false });

@@ -215,12 +215,12 @@ impl Store {
     /// Does one bounded step of compacting a disk's containers. Returns whether more is ready.
     pub(crate) fn compact(&self, disk: &Arc<ChunkDisk>, now: Duration) -> bool {
         let Some(packs) = disk.usable_packs() else { return false };
-        let step = match packs.compact(now, disk.free_space() < disk.free_space_target()) {
+        let step = match packs.compact(now, disk.space().free_space() < disk.space().free_space_target()) {
             Ok(step) => step,
             Err(error) => {
                 if disk.is_transient(&error) {
                     // Quarantined copies must not keep containers from shrinking.
-                    disk.ask_for_space();
+                    disk.space().ask_for_space();
                     tracing::debug!(disk = %disk.root().display(), %error, "failed to compact containers; retrying later");
                 }
                 return false;
@@ -232,7 +232,7 @@ impl Store {
             while matches!(verification.step(), Ok(VerifyStatus::InProgress)) {}
         }
         if step.more || packs.is_compaction_delayed(now) {
-            disk.note_freeing();
+            disk.space().note_freeing();
         }
         step.more
     }

@@ -60,7 +60,7 @@ impl Store {
         new_version: ChunkVersion,
     ) -> Result<(), StoreError> {
         let Relocation { chunk, version, changes, until_unix_s } = old;
-        chunk.replace_with((version, changes), until_unix_s, || {
+        chunk.quarantine_handler().replace_with((version, changes), until_unix_s, || {
             incoming.publish(new_version, false)?;
             self.insert(new, Some(&chunk))?;
             // An earlier report found the old copy in the index and showed it as still leaving.

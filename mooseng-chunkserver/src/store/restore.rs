@@ -54,13 +54,17 @@ impl Store {
         let disk = self.disks.get(index).ok_or(StoreError::NotKept { part: replica, version })?;
         let kept = read_kept(disk, &entry)?;
         let before = self.find(replica);
-        let guard = before.as_ref().map(|chunk| chunk.prepare_restore(version, entry.until_unix_s));
+        let guard = before
+            .as_ref()
+            .map(|chunk| chunk.quarantine_handler().prepare_restore(version, entry.until_unix_s));
         let guard = guard.transpose()?.flatten();
         let chunk = Arc::new(Chunk::absent(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
         let insert = || self.insert(&chunk, before.as_ref());
         let restored = match &kept {
-            QuarantinedCopy::Files(header) => chunk.restore(&entry, header, insert),
-            QuarantinedCopy::Bundled(copy) => chunk.restore_bundled(&entry, copy, insert),
+            QuarantinedCopy::Files(header) => chunk.quarantine_handler().restore(&entry, header, insert),
+            QuarantinedCopy::Bundled(copy) => {
+                chunk.quarantine_handler().restore_bundled(&entry, copy, insert)
+            }
         };
         match (restored, guard, &before) {
             (Ok(()), Some(mut gone), Some(before)) => {

@@ -31,7 +31,8 @@ impl Fetch {
 
     /// Publishes the copies of complete fetches together. Returns the result of each, and reports the failures.
     pub(crate) fn publish_all(store: &Store, fetches: &mut [Self]) -> Vec<Result<(), FetchError>> {
-        let arrivals: Vec<Option<FetchedCopy>> = fetches.iter_mut().map(|fetch| fetch.arrival()).collect();
+        let arrivals: Vec<Option<FetchedCopy>> =
+            fetches.iter_mut().map(|fetch| fetch.take_fetched()).collect();
         let is_pending: Vec<bool> = arrivals.iter().map(Option::is_some).collect();
         let mut results = store.publish_all(arrivals.into_iter().flatten().collect()).into_iter();
         let result = |(fetch, is_pending): (&Self, bool)| {
@@ -44,7 +45,7 @@ impl Fetch {
     }
 
     /// Takes the copy of a complete fetch, unless it is published already.
-    pub(super) fn arrival(&mut self) -> Option<FetchedCopy> {
+    pub(super) fn take_fetched(&mut self) -> Option<FetchedCopy> {
         let staged = self.incoming.take()?;
         self.report_traffic();
         let version = mooseng_types::ChunkVersion::from_raw(self.command.version);

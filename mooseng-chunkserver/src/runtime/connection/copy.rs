@@ -220,7 +220,7 @@ impl Transfer<'_> {
             let Work::Change(change) = self.admit(&request, payload.len())? else {
                 unreachable!("a write request is admitted as a change")
             };
-            let (disk, ticket) = change.queue(&self.service.store);
+            let (disk, ticket) = change.disk_and_ticket(&self.service.store);
             let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
             let service = Arc::clone(self.service);
             let bytes = Arc::clone(&payload);

@@ -10,7 +10,8 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::ChunkCause;
 use parking_lot::Mutex;
 
-use super::{Connection, Service, split_result, stopping};
+use super::read::split_result;
+use super::{Connection, Service, stopping};
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::pending_reply::check_responsive;
 use crate::service::admin;

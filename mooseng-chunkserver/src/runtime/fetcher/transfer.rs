@@ -86,6 +86,7 @@ impl<'a> Transfer<'a> {
         fetcher.off_link(fetch.is_import(), || drop(fetch));
     }
 
+    /// Requests and stores pieces until [`Fetch::take`] has published the copy.
     fn copy(&mut self) -> Result<(), Interruption> {
         let service = &*self.fetcher.service;
         let pool = service.pools.get(self.fetch.disk()).ok_or(Interruption::ServerStops)?;
@@ -155,8 +156,10 @@ impl<'a> Transfer<'a> {
         if requested.is_ok() && self.is_pipelined {
             self.request_other_shards(&request);
         }
+
         let piece =
             requested.and_then(|()| self.connection(key.clone())?.read(pool.write_buffers(0, PAYLOAD_MAX)));
+        // A retry on a broken connection would fail too.
         if matches!(piece, Err(CallError::Transport(_))) {
             self.connections.remove(&key);
         }

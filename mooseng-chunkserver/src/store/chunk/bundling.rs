@@ -1,15 +1,13 @@
-//! Moves packed copies into a bundle in the quarantine, many at once, and restores one from there.
+//! Moves packed copies into a bundle in the quarantine, many at once.
 
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
-use super::packed::{Content, Packing, pack};
 use super::{Chunk, Phase, State};
 use crate::store::disk::ChunkDisk;
 use crate::store::error::StoreError;
 use crate::store::pack::NewCopy;
-use crate::store::quarantine::QuarantineEntry;
 use crate::store::quarantine::bundles::COPIES_MAX;
 
 /// A bundle is complete once it has this much data.
@@ -33,7 +31,7 @@ pub(in crate::store) fn bundle(disk: &ChunkDisk, copies: &mut [Locked<'_>], unti
             && members.len() < COPIES_MAX
             && let Some(copy) = left.next()
         {
-            if let Ok(content) = copy.0.read_record() {
+            if let Ok(content) = copy.0.unpacker().read_record() {
                 bytes += content.data.len();
                 contents.push(content);
                 members.push(copy);
@@ -54,10 +52,10 @@ fn move_in(
     let Some(first) = members.first().map(|(chunk, _)| chunk.id()) else { return Ok(()) };
     let bytes = contents.iter().map(|copy| copy.data.len() as u64).sum();
     if !disk.has_space_to_unpack(bytes) {
-        return Err(disk.no_space(first));
+        return Err(disk.space().no_space(first));
     }
     disk.change_packs(first, |_| disk.quarantine.bundles.add(until_unix_s, contents))?;
-    disk.consume_space(bytes);
+    disk.space().consume_space(bytes);
     let ids: Vec<_> = contents.iter().map(|copy| copy.chunk).collect();
     let deleted = disk.change_packs(first, |packs| packs.delete(&ids));
     // A failed deletion may have made records unreadable. If they return at the next start, they are surplus again.
@@ -71,30 +69,4 @@ fn move_in(
         }
     }
     deleted
-}
-
-impl Chunk {
-    /// Like [`Self::restore`], for a copy from a bundle. It becomes a record again, with its stored checksums.
-    pub(in crate::store) fn restore_bundled(
-        self: &Arc<Self>,
-        entry: &QuarantineEntry,
-        copy: &NewCopy,
-        insert: impl FnOnce() -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
-        let content = Content { version: copy.version, bytes: &copy.data, checksums: &copy.checksums };
-        let mut packing = [Packing { chunk: self, state: self.lock(), content }];
-        insert()?;
-        let packed = pack(&self.disk, &mut packing);
-        let [Packing { mut state, .. }] = packing;
-        if state.phase != Phase::Present {
-            state.phase = Phase::Gone;
-            return packed;
-        }
-        self.disk.damaged().unmark(self.id());
-        self.report_again(&state);
-        if let Err(error) = self.disk.quarantine.bundles.remove(entry) {
-            tracing::warn!(copy = %self.id(), %error, "a restored copy also stays in quarantine until it expires");
-        }
-        Ok(())
-    }
 }

@@ -21,7 +21,8 @@ impl Chunk {
                     return Err(self.disk_failure(source));
                 }
                 // Stores the checksums of a dirty copy, without which its intact blocks could not be salvaged.
-                let prepared = self.make_clean(state).and_then(|()| self.unpack_damaged(state));
+                let prepared =
+                    self.files().make_clean(state).and_then(|()| self.unpacker().unpack_damaged(state));
                 if let Err(StoreError::Disk { source, .. }) = prepared {
                     self.disk.fail(&source);
                     return Err(self.disk_failure(source));
@@ -68,6 +69,6 @@ impl Chunk {
     /// Builds an error that fails the disk, whatever its kind. A failed sync does, because the on-disk state is then
     /// unknown.
     pub(in crate::store) fn disk_failure(&self, source: std::io::Error) -> StoreError {
-        StoreError::Disk { part: self.id, path: self.disk.root().to_owned(), source }
+        self.disk.failure(self.id, source)
     }
 }

@@ -12,11 +12,8 @@ use super::overwrite::VerifiedBlocks;
 use super::running_checksums;
 use super::{Chunk, OpenCopy, Phase, State, blocks};
 use crate::copy_events::CopyEvent;
-use crate::store::disk::errors::out_of_files;
 use crate::store::error::StoreError;
-use crate::store::sidecar::{
-    self, HEADER_SIZE, Header, HeaderFlags, SIDECAR_SIZE, TABLE_OFFSET, decode_table, encode_table,
-};
+use crate::store::sidecar::{self, HEADER_SIZE, HeaderFlags, TABLE_OFFSET, decode_table};
 use mooseng_env::disk::CacheBypass;
 
 impl State {
@@ -36,7 +33,7 @@ impl OpenCopy {
             changes: u64::from(dirty),
             synced: 0,
             last_write: now,
-            writeback_range: (0, 0),
+            writeback_range: 0..0,
             read_end: 0,
             past_cache: CacheBypass::default(),
             verified: VerifiedBlocks::default(),
@@ -63,7 +60,7 @@ impl Chunk {
     ) -> Result<&'a mut OpenCopy, StoreError> {
         if state.open.is_none() {
             if state.packed {
-                self.unpack(state)?;
+                self.unpacker().unpack(state)?;
             }
             let listed = state.version;
             self.load(state)?;
@@ -80,7 +77,11 @@ impl Chunk {
     /// they must be valid; otherwise the copy is damaged, since its data cannot be verified.
     pub(in crate::store) fn load(&self, state: &mut State) -> Result<(), StoreError> {
         let broken = |why: String| StoreError::Broken { part: self.id(), why };
-        let meta = self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::Read).map_err(self.io())?;
+        let meta = self
+            .disk
+            .disk
+            .open(&self.disk.layout().meta_path(self.id()), OpenMode::Read)
+            .map_err(self.io())?;
         let mut sector = [0; HEADER_SIZE];
         let header =
             self.disk.read_header_into(self.id(), &*meta, &mut sector).map_err(self.io())?.map_err(broken)?;
@@ -97,8 +98,11 @@ impl Chunk {
             self.set_version(state, header.version);
             self.report_again(state);
         }
-        let data =
-            self.disk.disk.open(&self.disk.data_path(self.id()), OpenMode::Write).map_err(self.io())?;
+        let data = self
+            .disk
+            .disk
+            .open(&self.disk.layout().data_path(self.id()), OpenMode::Write)
+            .map_err(self.io())?;
         let length = data.len().map_err(self.io())?;
         if length > CHUNK_SIZE {
             return Err(broken(format!("the data file has {length} bytes, more than a chunk")));
@@ -134,7 +138,7 @@ impl Chunk {
     fn recover(&self, copy: &mut OpenCopy, state: &mut State, meta: &dyn DiskFile) -> Result<(), StoreError> {
         let mut block = vec![0; BLOCK_SIZE as usize];
         for index in 0..blocks(copy.length) {
-            let length = self.read_block(copy, index, &mut block)?;
+            let length = self.files().read_block(copy, index, &mut block)?;
             copy.table.push(checksum::of_section(self.id(), index as u32, &block[..length]));
         }
         copy.data.sync_data().map_err(|source| self.disk_failure(source))?;
@@ -144,9 +148,9 @@ impl Chunk {
             state.in_doubt = true;
             self.publish(state);
             // Store the marks first: once the new checksums are stored, nothing else shows the mismatch.
-            self.store_dirty(state.flags())?;
+            self.files().store_dirty(state.flags())?;
         }
-        match self.store_clean(copy, state.flags()) {
+        match self.files().store_clean(copy, state.flags()) {
             // The copy stays dirty on a full disk. Its data is there and synced, and can be read.
             Err(StoreError::NoSpace { .. }) if state.interrupted => self.disk.flag_unrecorded_loss(),
             Err(StoreError::NoSpace { .. }) => {}
@@ -154,19 +158,6 @@ impl Chunk {
         }
         tracing::info!(copy = %self.id(), length = copy.length, in_doubt = state.in_doubt, "copy recovered");
         Ok(())
-    }
-
-    /// Reads a block into `into` and returns its length.
-    pub(super) fn read_block(
-        &self,
-        copy: &OpenCopy,
-        index: usize,
-        into: &mut [u8],
-    ) -> Result<usize, StoreError> {
-        let start = index as u64 * BLOCK_SIZE;
-        let length = usize::try_from((copy.length - start).min(BLOCK_SIZE)).unwrap_or(0);
-        copy.data.read_exact_at(&mut into[..length], start).map_err(self.io())?;
-        Ok(length)
     }
 
     /// Creates the files of a new, dirty copy. Its existence is durable before the first write is acknowledged;
@@ -179,16 +170,21 @@ impl Chunk {
     ) -> Result<(), StoreError> {
         // After any failure, the next attempt chooses a disk again.
         state.phase = Phase::Gone;
-        if self.disk.space_for_new_copies() == 0 {
-            return Err(self.disk.no_space(self.id()));
+        if self.disk.space().space_for_new_copies() == 0 {
+            return Err(self.disk.space().no_space(self.id()));
         }
-        let (data, meta) =
-            self.create_files(version).map_err(|source| self.creation_failed(state, source))?;
-        if !self.disk.create_log.record(self.id(), version).map_err(|source| self.disk_failure(source))? {
+        let (data, meta) = self
+            .files()
+            .create_files(version)
+            .map_err(|source| self.files().creation_failed(state, source))?;
+        let is_logged =
+            self.disk.create_log.record(self.id(), version).map_err(|source| self.disk_failure(source))?;
+        if !is_logged {
             meta.sync_data()
-                .and_then(|()| self.disk.disk.sync_dir(&self.disk.directory(self.id())))
+                .and_then(|()| self.disk.disk.sync_dir(&self.disk.layout().directory(self.id())))
                 .map_err(|source| self.disk_failure(source))?;
         }
+
         state.phase = Phase::Present;
         let mut copy = OpenCopy::new(data, 0, true, now);
         copy.sidecar = Some(meta);
@@ -201,74 +197,21 @@ impl Chunk {
         Ok(())
     }
 
-    /// Cleans up after a failed creation and classifies the error.
-    fn creation_failed(&self, state: &mut State, source: std::io::Error) -> StoreError {
-        if source.kind() == std::io::ErrorKind::NotFound {
-            // The directories are created at startup, so a missing one means a missing disk.
-            return self.disk_failure(source);
-        }
-        let error = self.disk.classify_error(self.id(), source);
-        if matches!(error, StoreError::Broken { .. }) {
-            state.phase = Phase::Broken;
-            self.disk.move_aside(self.id(), "files of an unknown copy occupy the path of a new one");
-        } else {
-            // Best effort: what is left over is found at the next start.
-            drop(self.disk.remove_if_exists(&self.disk.meta_path(self.id())));
-            drop(self.disk.remove_if_exists(&self.disk.data_path(self.id())));
-        }
-        error
-    }
-
-    fn create_files(&self, version: ChunkVersion) -> std::io::Result<(Arc<dyn DiskFile>, Arc<dyn DiskFile>)> {
-        self.disk.change_log.record(self.id())?;
-        let data = self.disk.disk.open(&self.disk.data_path(self.id()), OpenMode::CreateNew)?;
-        let meta = self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::CreateNew)?;
-        let flags = HeaderFlags { version, interrupted: false, in_doubt: false };
-        meta.write_all_at(&self.sector(self.dirty_header(flags)), 0)?;
-        meta.set_len(SIDECAR_SIZE)?;
-        Ok((data, meta))
-    }
-
-    fn sector(&self, header: Header) -> [u8; HEADER_SIZE] {
-        header.encode_with_origin(self.origin.load(Ordering::Relaxed))
-    }
-
-    fn dirty_header(&self, flags: HeaderFlags) -> Header {
-        Header { dirty: true, ..self.clean_header(flags, &[], 0) }
-    }
-
-    fn clean_header(&self, flags: HeaderFlags, table: &[u8], length: u64) -> Header {
-        Header {
-            part: self.id(),
-            version: flags.version,
-            cluster: self.disk.cluster,
-            dirty: false,
-            interrupted: flags.interrupted,
-            in_doubt: flags.in_doubt,
-            length: u32::try_from(length).unwrap_or(u32::MAX),
-            table_crc: crc32c::crc32c(table),
-        }
-    }
-
-    /// Builds the header of a fetched copy.
-    pub(super) fn fetched_header(&self, version: ChunkVersion, table: &[u8], length: u64) -> Header {
-        self.clean_header(HeaderFlags { version, interrupted: false, in_doubt: false }, table, length)
-    }
-
     /// Prepares the copy for a change under the lease of `version`: the on-disk header is dirty and has that version
     /// before any data changes.
     pub(super) fn make_dirty(&self, state: &mut State, version: ChunkVersion) -> Result<(), StoreError> {
         debug_assert_eq!(state.readers, 0, "a copy does not change while it is read");
         self.begin_change(state);
-        let adopted = state.version != version;
+        let adopts_version = state.version != version;
         let flags = HeaderFlags { version, interrupted: false, in_doubt: state.in_doubt };
         let Some(copy) = state.open.as_mut() else { return Err(StoreError::NotFound { part: self.id() }) };
-        if copy.sidecar.is_some() && !adopted {
+        // The sidecar stays open from when its header is marked dirty.
+        if copy.sidecar.is_some() && !adopts_version {
             return Ok(());
         }
-        copy.sidecar = Some(self.store_dirty(flags)?);
+        copy.sidecar = Some(self.files().store_dirty(flags)?);
         copy.dirty = true;
-        copy.is_sealed &= !adopted;
+        copy.is_sealed &= !adopts_version;
         self.set_version(state, version);
         Ok(())
     }
@@ -276,54 +219,12 @@ impl Chunk {
     /// Durably clears the in-doubt mark of a dirty copy and reports that to the masters.
     pub(super) fn clear_in_doubt(&self, state: &mut State) -> Result<(), StoreError> {
         if state.in_doubt {
-            self.store_dirty(HeaderFlags { in_doubt: false, ..state.flags() })?;
+            self.files().store_dirty(HeaderFlags { in_doubt: false, ..state.flags() })?;
             state.in_doubt = false;
             self.publish(state);
             let event = CopyEvent::Present { version: state.version, in_doubt: false, verified: false };
             self.disk.events.record(self.id(), event);
         }
-        Ok(())
-    }
-
-    /// Durably stores a dirty header and returns the sidecar.
-    fn store_dirty(&self, flags: HeaderFlags) -> Result<Arc<dyn DiskFile>, StoreError> {
-        self.disk.change_log.record(self.id()).map_err(self.io())?;
-        let meta =
-            self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::Write).map_err(self.io())?;
-        meta.write_all_at(&self.sector(self.dirty_header(flags)), 0).map_err(self.io())?;
-        meta.sync_data()
-            .and_then(|()| self.disk.retire_create_record(self.id()))
-            .map_err(|source| self.disk_failure(source))?;
-        Ok(meta)
-    }
-
-    /// Durably stores the table and then the clean header, which certifies it. For a new copy one sync covers both,
-    /// because its header is not trusted without the table while the create-intent record exists. The data must already
-    /// be synced.
-    pub(super) fn store_clean(&self, copy: &mut OpenCopy, flags: HeaderFlags) -> Result<(), StoreError> {
-        self.disk.change_log.record(self.id()).map_err(self.io())?;
-        let table = encode_table(&copy.table);
-        let meta =
-            match (self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::Write), &copy.sidecar) {
-                // Dirty copies may hold all descriptors, and only cleaning frees them.
-                (Err(error), Some(sidecar)) if out_of_files(&error) => Arc::clone(sidecar),
-                (opened, _) => opened.map_err(self.io())?,
-            };
-        meta.write_all_at(&table, TABLE_OFFSET).map_err(self.io())?;
-        if self.disk.create_log.version(self.id()).is_none() {
-            meta.sync_data().map_err(|source| self.disk_failure(source))?;
-        }
-        let mut sector = self.sector(self.clean_header(flags, &table, copy.length));
-        if copy.is_sealed {
-            sidecar::seal(&mut sector);
-        }
-        meta.write_all_at(&sector, 0).map_err(self.io())?;
-        meta.sync_data()
-            .and_then(|()| self.disk.retire_create_record(self.id()))
-            .map_err(|source| self.disk_failure(source))?;
-        copy.dirty = false;
-        copy.sidecar = None;
-        copy.verified = VerifiedBlocks::default();
         Ok(())
     }
 }

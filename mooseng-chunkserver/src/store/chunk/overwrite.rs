@@ -63,43 +63,41 @@ pub(super) struct Section<'a> {
     pub(super) crc: u32,
 }
 
-impl Chunk {
-    /// Returns the checksum of a block after `section` is written. `old_crc` is its checksum now, including the zeros of
-    /// any hole between the copy's end and the section.
-    pub(super) fn merged_checksum(
-        &self,
-        copy: &mut OpenCopy,
-        now: Duration,
-        old_crc: u32,
-        section: Section<'_>,
-    ) -> Result<u32, StoreError> {
-        let Section { index, from, bytes, crc } = section;
-        let block_start = u64::from(index) * BLOCK_SIZE;
-        let old_length = copy.length.saturating_sub(block_start).min(BLOCK_SIZE) as usize;
-        if from == 0 && bytes.len() >= old_length {
-            return Ok(crc);
-        }
-        if from >= old_length {
-            return Ok(crc32c::crc32c_append(old_crc, bytes));
-        }
-        let (replacing, appended) = bytes.split_at(bytes.len().min(old_length - from));
-        let to = from + replacing.len();
-        let is_verified = copy.verified.contains(index, now);
-        let wanted = if is_verified { from..to } else { 0..old_length };
-        let mut old = vec![0; wanted.len()];
-        copy.data.read_exact_at(&mut old, block_start + wanted.start as u64).map_err(self.io())?;
-        let of = |bytes| checksum::of_section(self.id(), index, bytes);
-        if !is_verified {
-            if of(&old) != old_crc {
-                let why = format!("block {index} does not match its checksum");
-                return Err(StoreError::Broken { part: self.id(), why });
-            }
-            copy.verified.insert(index, now);
-        }
-        let replaced = &old[from - wanted.start..to - wanted.start];
-        let difference = of(replaced) ^ if appended.is_empty() { crc } else { of(replacing) };
-        Ok(crc32c::crc32c_append(old_crc ^ shifted(difference, old_length - to), appended))
+/// Returns the checksum of a block after `section` is written. `old_crc` is its checksum now, including the zeros of
+/// any hole between the copy's end and the section.
+pub(super) fn merged_checksum(
+    chunk: &Chunk,
+    copy: &mut OpenCopy,
+    now: Duration,
+    old_crc: u32,
+    section: Section<'_>,
+) -> Result<u32, StoreError> {
+    let Section { index, from, bytes, crc } = section;
+    let block_start = u64::from(index) * BLOCK_SIZE;
+    let old_length = copy.length.saturating_sub(block_start).min(BLOCK_SIZE) as usize;
+    if from == 0 && bytes.len() >= old_length {
+        return Ok(crc);
     }
+    if from >= old_length {
+        return Ok(crc32c::crc32c_append(old_crc, bytes));
+    }
+    let (replacing, appended) = bytes.split_at(bytes.len().min(old_length - from));
+    let to = from + replacing.len();
+    let is_verified = copy.verified.contains(index, now);
+    let wanted = if is_verified { from..to } else { 0..old_length };
+    let mut old = vec![0; wanted.len()];
+    copy.data.read_exact_at(&mut old, block_start + wanted.start as u64).map_err(chunk.io())?;
+    let of = |bytes| checksum::of_section(chunk.id(), index, bytes);
+    if !is_verified {
+        if of(&old) != old_crc {
+            let why = format!("block {index} does not match its checksum");
+            return Err(StoreError::Broken { part: chunk.id(), why });
+        }
+        copy.verified.insert(index, now);
+    }
+    let replaced = &old[from - wanted.start..to - wanted.start];
+    let difference = of(replaced) ^ if appended.is_empty() { crc } else { of(replacing) };
+    Ok(crc32c::crc32c_append(old_crc ^ shifted(difference, old_length - to), appended))
 }
 
 /// Returns the difference between two checksums after the same `length` bytes, at most a block, are appended to both.

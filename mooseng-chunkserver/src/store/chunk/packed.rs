@@ -14,6 +14,7 @@ use mooseng_env::disk::OpenMode;
 use mooseng_types::{ChunkVersion, ReplicaId};
 use parking_lot::MutexGuard;
 
+use super::files::ChunkFiles;
 use super::{Chunk, Phase, State};
 use crate::store::disk::ChunkDisk;
 use crate::store::error::StoreError;
@@ -53,9 +54,9 @@ pub(super) struct Body {
 pub(in crate::store) fn pack(disk: &ChunkDisk, copies: &mut [Packing<'_>]) -> Result<(), StoreError> {
     let Some(first) = copies.first().map(|copy| copy.chunk.id()) else { return Ok(()) };
     let bytes = copies.iter().map(|copy| copy.content.bytes.len() as u64 + RECORD_OVERHEAD).sum();
-    disk.ensure_space(bytes);
-    if disk.free_space() < bytes {
-        return Err(disk.no_space(first));
+    disk.space().ensure_space(bytes);
+    if disk.space().free_space() < bytes {
+        return Err(disk.space().no_space(first));
     }
     let new = copies.iter().map(|Packing { chunk, content, .. }| NewCopy {
         chunk: chunk.id().chunk(),
@@ -63,7 +64,7 @@ pub(in crate::store) fn pack(disk: &ChunkDisk, copies: &mut [Packing<'_>]) -> Re
         data: Bytes::copy_from_slice(content.bytes),
         checksums: content.checksums.to_vec(),
     });
-    disk.consume_space(bytes);
+    disk.space().consume_space(bytes);
     let appended = disk.change_packs(first, |packs| packs.append(new.collect()));
     let is_stored = |replica: ReplicaId, version| {
         let record = || disk.usable_packs()?.get(replica.chunk());
@@ -88,10 +89,10 @@ pub(in crate::store) fn delete_packed(disk: &ChunkDisk, chunks: &[Arc<Chunk>]) -
     // Readers need not finish first: they keep the container open, and its bytes do not change.
     let locked = chunks.iter().map(|chunk| (chunk, chunk.lock()));
     let packed: Vec<_> = locked.filter(|(_, state)| state.packed && state.phase == Phase::Present).collect();
-    let Some(first) = packed.first().map(|locked| locked.0) else { return Ok(()) };
+    let Some(first) = packed.first().map(|&(chunk, _)| chunk) else { return Ok(()) };
     let ids: Vec<_> = packed.iter().map(|(chunk, _)| chunk.id().chunk()).collect();
     disk.change_packs(first.id(), |packs| packs.delete(&ids))?;
-    disk.note_freeing();
+    disk.space().note_freeing();
     for (chunk, mut state) in packed {
         state.phase = Phase::Gone;
         state.packed = false;
@@ -103,20 +104,8 @@ pub(in crate::store) fn delete_packed(disk: &ChunkDisk, chunks: &[Arc<Chunk>]) -
 }
 
 impl Chunk {
-    /// Returns the record of a packed copy. It keeps the container's space in use, so it is never cached.
-    fn record(&self) -> Result<Record, StoreError> {
-        let removed = || self.disk_failure(io::Error::other("the disk has been removed"));
-        let record =
-            self.disk.packs.get().ok_or_else(removed)?.record(self.id().chunk()).map_err(self.io())?;
-        record.ok_or_else(|| StoreError::Broken { part: self.id(), why: "its record is missing".into() })
-    }
-
-    /// Reads the bytes and the stored checksums of a packed copy, without verifying them.
-    pub(super) fn read_record(&self) -> Result<NewCopy, StoreError> {
-        let Record { file, offset, length, version, checksums } = self.record()?;
-        let mut data = vec![0; length as usize];
-        file.read_exact_at(&mut data, offset).map_err(self.io())?;
-        Ok(NewCopy { chunk: self.id().chunk(), version, data: data.into(), checksums })
+    pub(super) fn unpacker(&self) -> Unpacker<'_> {
+        Unpacker { files: self.files() }
     }
 
     /// Locates the data of a present copy, and passes its length and checksums to `select`. Opens ordinary files
@@ -127,7 +116,7 @@ impl Chunk {
         select: impl FnOnce(u64, &[u32]) -> T,
     ) -> Result<(Body, T), StoreError> {
         if state.packed {
-            let Record { file, offset, length, checksums, .. } = self.record()?;
+            let Record { file, offset, length, checksums, .. } = self.unpacker().record()?;
             let length = u64::from(length);
             return Ok((Body { file, base: offset, length }, select(length, &checksums)));
         }
@@ -179,38 +168,72 @@ impl Chunk {
         }
     }
 
+    /// Moves aside a duplicate of a copy that is at least as good on another local disk.
+    pub(in crate::store) fn move_duplicate_aside(&self) {
+        self.disk.uncount_copy();
+        match self.unpacker().unpack(&mut self.lock()) {
+            Ok(()) => self.disk.move_duplicate_aside(self.id()),
+            Err(StoreError::Disk { source, .. }) => self.disk.fail(&source),
+            Err(error) => {
+                tracing::warn!(%error, "failed to move a packed duplicate aside; the next start tries again");
+            }
+        }
+    }
+}
+
+/// Reads a copy's record, unpacks it into files, and deletes it. The caller holds the copy's lock.
+pub(super) struct Unpacker<'a> {
+    files: ChunkFiles<'a>,
+}
+
+impl Unpacker<'_> {
+    /// Returns the record of a packed copy. It keeps the container's space in use, so it is never cached.
+    fn record(&self) -> Result<Record, StoreError> {
+        let removed = || self.files.disk_failure(io::Error::other("the disk has been removed"));
+        let record = self
+            .files
+            .disk
+            .packs
+            .get()
+            .ok_or_else(removed)?
+            .record(self.files.id.chunk())
+            .map_err(self.files.io())?;
+        record.ok_or_else(|| StoreError::Broken { part: self.files.id, why: "its record is missing".into() })
+    }
+
+    /// Reads the bytes and the stored checksums of a packed copy, without verifying them.
+    pub(super) fn read_record(&self) -> Result<NewCopy, StoreError> {
+        let Record { file, offset, length, version, checksums } = self.record()?;
+        let mut data = vec![0; length as usize];
+        file.read_exact_at(&mut data, offset).map_err(self.files.io())?;
+        Ok(NewCopy { chunk: self.files.id.chunk(), version, data: data.into(), checksums })
+    }
+
     /// Durably turns a packed copy into clean ordinary files.
     pub(super) fn unpack(&self, state: &mut State) -> Result<(), StoreError> {
         if !state.packed {
             return self.drop_record(state);
         }
-        let disk = &self.disk;
-        let id = self.id();
+        let disk = self.files.disk;
+        let id = self.files.id;
         let record = self.read_record()?;
         let bytes = record.data.len() as u64 + SIDECAR_SIZE;
         if !disk.has_space_to_unpack(bytes) {
-            return Err(disk.no_space(id));
+            return Err(disk.space().no_space(id));
         }
         let number = disk.next_incoming();
-        let staged = STAGED.map(|extension| disk.incoming_path(id, number, extension));
+        let staged = STAGED.map(|extension| disk.layout().incoming_path(id, number, extension));
         if let Err(error) = self.write_files(&staged, &record) {
             // Best effort: what is left over is found at the next start.
-            let paths = staged.into_iter().chain([disk.meta_path(id), disk.data_path(id)]);
+            let paths = staged.into_iter().chain([disk.layout().meta_path(id), disk.layout().data_path(id)]);
             for path in paths {
-                drop(disk.remove_if_exists(&path));
+                drop(disk.layout().remove_if_exists(&path));
             }
             return Err(error);
         }
-        disk.consume_space(bytes);
+        disk.space().consume_space(bytes);
         disk.packs.unpacked.add(1);
         self.retire_record(state)
-    }
-
-    /// Switches to the copy's durable files, and deletes its record if it has one. The switch holds after an error too,
-    /// because a failed deletion may already have made the record unreadable.
-    pub(super) fn retire_record(&self, state: &mut State) -> Result<(), StoreError> {
-        state.record_remains |= std::mem::take(&mut state.packed);
-        self.drop_record(state)
     }
 
     fn write_files(
@@ -218,12 +241,12 @@ impl Chunk {
         [data_path, meta_path]: &[std::path::PathBuf; 2],
         record: &NewCopy,
     ) -> Result<(), StoreError> {
-        let disk = &self.disk;
-        let home = self.disk.paths(self.id());
-        let staging = |source| disk.classify_staging_error(self.id(), source);
-        let failure = |source| self.disk_failure(source);
+        let disk = self.files.disk;
+        let home = self.files.disk.layout().paths(self.files.id);
+        let staging = |source| disk.classify_staging_error(self.files.id, source);
+        let failure = |source| self.files.disk_failure(source);
         let table = encode_table(&record.checksums);
-        let header = self.fetched_header(record.version, &table, record.data.len() as u64);
+        let header = self.files.fetched_header(record.version, &table, record.data.len() as u64);
         let data = disk.disk.open(data_path, OpenMode::CreateNew).map_err(staging)?;
         let meta = disk.disk.open(meta_path, OpenMode::CreateNew).map_err(staging)?;
         data.write_all_at(&record.data, 0)
@@ -232,7 +255,7 @@ impl Chunk {
             .and_then(|()| meta.write_all_at(&header.encode(), 0))
             .map_err(staging)?;
         data.sync_data().and_then(|()| meta.sync_data()).map_err(failure)?;
-        disk.change_log.record(self.id()).map_err(staging)?;
+        disk.change_log.record(self.files.id).map_err(staging)?;
         // A crash must not pair the new data with a sidecar that a failed operation has left.
         match disk.disk.remove(&home.meta) {
             Ok(()) => disk.disk.sync_dir(&home.directory).map_err(failure)?,
@@ -244,10 +267,17 @@ impl Chunk {
         disk.disk.sync_dir(&home.directory).map_err(failure)
     }
 
+    /// Switches to the copy's durable files, and deletes its record if it has one. The switch holds after an error too,
+    /// because a failed deletion may already have made the record unreadable.
+    pub(super) fn retire_record(&self, state: &mut State) -> Result<(), StoreError> {
+        state.record_remains |= std::mem::take(&mut state.packed);
+        self.drop_record(state)
+    }
+
     /// Durably deletes the copy's record, if it has one.
     pub(super) fn drop_record(&self, state: &mut State) -> Result<(), StoreError> {
         if state.packed || state.record_remains {
-            self.disk.change_packs(self.id(), |packs| packs.delete(&[self.id().chunk()]))?;
+            self.files.disk.change_packs(self.files.id, |packs| packs.delete(&[self.files.id.chunk()]))?;
             state.packed = false;
             state.record_remains = false;
         }
@@ -260,8 +290,12 @@ impl Chunk {
         match self.unpack(state) {
             Err(StoreError::Broken { .. }) => {
                 // Nothing can be verified. An empty file in `damaged/` keeps the copy broken across restarts.
-                let marker = self.disk.disk.open(&self.disk.data_path(self.id()), OpenMode::CreateNew);
-                marker.map_err(self.io())?;
+                let marker = self
+                    .files
+                    .disk
+                    .disk
+                    .open(&self.files.disk.layout().data_path(self.files.id), OpenMode::CreateNew);
+                marker.map_err(self.files.io())?;
                 self.drop_record(state)
             }
             unpacked => unpacked,
@@ -274,22 +308,10 @@ impl Chunk {
         match self.unpack(state) {
             Err(StoreError::NoSpace { .. }) if state.packed => {
                 self.drop_record(state)?;
-                tracing::warn!(copy = %self.id(), disk = %self.disk.root().display(), "low free space on the disk; deleted a surplus copy without quarantine");
+                tracing::warn!(copy = %self.files.id, disk = %self.files.disk.root().display(), "low free space on the disk; deleted a surplus copy without quarantine");
                 Ok(false)
             }
             unpacked => unpacked.map(|()| true),
-        }
-    }
-
-    /// Moves aside a duplicate of a copy that is at least as good on another local disk.
-    pub(in crate::store) fn move_duplicate_aside(&self) {
-        self.disk.uncount_copy();
-        match self.unpack(&mut self.lock()) {
-            Ok(()) => self.disk.move_duplicate_aside(self.id()),
-            Err(StoreError::Disk { source, .. }) => self.disk.fail(&source),
-            Err(error) => {
-                tracing::warn!(%error, "failed to move a packed duplicate aside; the next start tries again");
-            }
         }
     }
 }

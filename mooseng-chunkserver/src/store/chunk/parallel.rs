@@ -6,7 +6,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use mooseng_protocol::token::Token;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion};
@@ -136,47 +135,6 @@ impl Chunk {
         result
     }
 
-    /// Extends the copy with zeros for a write of `blocks` and the queued ones of its token, because ext4 runs extending
-    /// writes one at a time.
-    ///
-    /// A single write extends the copy with its own bytes instead, also if it is repeated. The masters may take the length
-    /// of a synced append from the copy, so a crash must not leave zeros there.
-    pub(super) fn extend_for_queued_writes(
-        self: &Arc<Self>,
-        state: &mut State,
-        now: Duration,
-        token: &Token,
-        blocks: &Range<u64>,
-    ) -> Result<(), StoreError> {
-        let length = self.opened(state, now)?.length;
-        if blocks.end <= length {
-            return Ok(());
-        }
-        let mut ranges = Vec::new();
-        for (other_token, other) in self.queued_writes.lock().iter() {
-            if other_token == token && other.end > length && !overlap(other, blocks) {
-                ranges.push(other.clone());
-            }
-        }
-        if ranges.is_empty() {
-            return Ok(());
-        }
-        ranges.push(blocks.clone());
-        let added = union_beyond(length, ranges);
-        let growth: u64 = added.iter().map(|range| range.end - range.start).sum();
-        if self.disk.free_space() < growth {
-            return Ok(());
-        }
-        self.truncate_locked(state, now, token, added.last().map_or(length, |last| last.end))?;
-        self.disk.consume_space(growth);
-        let copy = self.opened(state, now)?;
-        for range in added {
-            // Writes into holes may also run one at a time. The write itself reports a full or failed disk.
-            drop(copy.data.allocate(range.start, range.end - range.start));
-        }
-        Ok(())
-    }
-
     /// Returns how many threads wait for readers, and how many for the running writes.
     #[cfg(test)]
     pub(in crate::store) fn waiters(&self) -> (u32, u32) {
@@ -185,21 +143,8 @@ impl Chunk {
     }
 }
 
-fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
+pub(super) fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
     one.start < other.end && other.start < one.end
-}
-
-/// Returns the bytes from `from` on that are in any of the ranges, as separate ranges in ascending order.
-fn union_beyond(from: u64, mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
-    ranges.sort_unstable_by_key(|range| range.start);
-    let mut union: Vec<Range<u64>> = Vec::new();
-    for range in ranges {
-        match union.last_mut() {
-            Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
-            _ => union.push(range.start.max(from)..range.end),
-        }
-    }
-    union
 }
 
 fn remove_one<T: PartialEq>(items: &mut Vec<T>, item: &T) {

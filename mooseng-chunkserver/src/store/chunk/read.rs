@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::IoSliceMut;
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -141,25 +142,49 @@ pub(crate) struct ShortCircuitFile {
     pub(crate) checksums: Vec<u32>,
 }
 
-/// A read plan, made under the copy's lock.
+/// What a read takes from its copy under the lock, so that it can access the disk without the lock.
 struct Plan {
     replica: ReplicaId,
     version: ChunkVersion,
     copy_length: u64,
     /// The requested range, clamped to the copy.
-    requested: (u64, u64),
-    /// That range widened to block boundaries.
-    aligned: (u64, u64),
+    requested: Range<u64>,
+    /// That range widened to block boundaries, because only whole blocks can be verified.
+    aligned: Range<u64>,
+    /// The checksums of those blocks.
     checksums: Vec<u32>,
     file: Arc<dyn DiskFile>,
     /// The offset of the copy in the file.
     base: u64,
     /// The file is a container, which holds other copies too.
     packed: bool,
+    /// The copy was written within [`HOT_PERIOD`].
     hot: bool,
     /// Whether the read continues where the last one ended.
     sequential: bool,
+    /// Blocks writes, after which the bytes would no longer match `checksums`.
     permit: ReadPermit,
+}
+
+/// The fields of a [`Plan`] that follow from the copy's length and checksums.
+struct Selection {
+    requested: Range<u64>,
+    aligned: Range<u64>,
+    checksums: Vec<u32>,
+}
+
+impl Selection {
+    fn new(request: &ReadRequest, copy_length: u64, table: &[u32]) -> Self {
+        let start = request.offset.min(copy_length);
+        let end = (request.offset + request.length).min(copy_length);
+        let first_block = start / BLOCK_SIZE;
+        let end_block = end.div_ceil(BLOCK_SIZE).max(first_block);
+        Self {
+            requested: start..end,
+            aligned: first_block * BLOCK_SIZE..end.next_multiple_of(BLOCK_SIZE).min(copy_length),
+            checksums: table.get(first_block as usize..end_block as usize).unwrap_or_default().to_vec(),
+        }
+    }
 }
 
 impl Chunk {
@@ -172,30 +197,30 @@ impl Chunk {
     ) -> Result<ReadResult, StoreError> {
         let replica = self.id();
         request.check_range(replica)?;
-        let plan = self.plan_read(now, request)?;
-        let (from, to) = plan.requested;
-        if from >= to {
-            return Ok(plan.result(from, vec![], ReadBytes::Nothing));
+        let plan = Plan::new(self, now, request)?;
+        if plan.requested.is_empty() {
+            return Ok(plan.result(plan.requested.start, vec![], ReadBytes::Nothing));
         }
-        let surplus = (plan.aligned.1 - plan.aligned.0) - (to - from);
-        let exact = request.length < ZERO_COPY_MIN || surplus * REQUESTED_PER_SURPLUS > to - from;
+
+        let range = plan.reply_range(request);
         // These calls consume the plan and its permit; otherwise error handling would wait for that permit.
-        let result = if exact || request.verify || plan.hot || plan.file.fd().is_none() {
-            plan.read_and_verify(buffers, exact)
-        } else if self.is_read_past_cache(&plan, now) {
-            plan.read_unverified(buffers, Through::Direct)
-        } else if plan.needs_disk() {
-            // A zero-copy reply would leave the read to the sending thread, outside the disk's scheduler.
-            plan.read_ahead();
-            plan.read_unverified(buffers, Through::PageCache)
-        } else {
-            let (start, end) = plan.aligned;
-            self.disk.meter().expect_read(&*plan.file, plan.base + start, end - start);
-            self.disk.meter().read_bytes.add(end - start);
-            plan.read_ahead();
-            return Ok(plan.zero_copy());
-        };
-        result.map_err(|reason| match reason {
+        let result =
+            if range == ReplyRange::Requested || request.verify || plan.hot || plan.file.fd().is_none() {
+                plan.read_and_verify(buffers, range)
+            } else if plan.bypasses_cache(now) {
+                plan.read_unverified(buffers, IoMode::Direct)
+            } else if plan.needs_disk() {
+                // A zero-copy reply would leave the read to the sending thread, outside the disk's scheduler.
+                plan.read_ahead();
+                plan.read_unverified(buffers, IoMode::Buffered)
+            } else {
+                self.disk.meter().expect_read(&*plan.file, plan.file_offset(), plan.aligned_length());
+                self.disk.meter().read_bytes.add(plan.aligned_length());
+                plan.read_ahead();
+                return Ok(plan.zero_copy());
+            };
+
+        result.map_err(|failure| match failure {
             ReadFailure::Io(source) => self.read_failed(source),
             ReadFailure::Mismatch(block) => {
                 let why = format!("block {block} does not match its checksum");
@@ -212,10 +237,10 @@ impl Chunk {
         request: &ReadRequest,
         read: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, StoreError> {
-        let plan = self.plan_read(now, request)?;
+        let plan = Plan::new(self, now, request)?;
         let ReadRequest { offset, length, .. } = *request;
         // A record does not begin at a page boundary, so it cannot be mapped.
-        if plan.packed || plan.aligned != (offset, offset + length) {
+        if plan.packed || plan.aligned != (offset..offset + length) {
             return Ok(None);
         }
         let verified = |bytes: &[u8]| {
@@ -234,12 +259,14 @@ impl Chunk {
     ) -> Result<Option<ShortCircuitFile>, StoreError> {
         let everything =
             ReadRequest { oldest, offset: 0, length: CHUNK_SIZE, verify: false, intact: false, not_in_doubt };
-        let plan = self.plan_read(now, &everything)?;
+        let plan = Plan::new(self, now, &everything)?;
         if plan.packed {
             return Ok(None);
         }
-        let fd = plan.file.fd().filter(|_| !plan.hot);
-        let fd = fd.ok_or(StoreError::Busy { part: self.id(), why: "being written" })?;
+        let fd = match plan.file.fd() {
+            Some(fd) if !plan.hot => fd,
+            _ => return Err(StoreError::Busy { part: self.id(), why: "being written" }),
+        };
         // Reopen the file because the existing descriptor is writable.
         let opened = File::open(format!("/proc/self/fd/{}", fd.as_raw_fd()));
         self.disk.descriptor_passed(now);
@@ -249,72 +276,6 @@ impl Chunk {
         let file = opened.map_err(|source| self.read_failed(source))?;
         Ok(Some(ShortCircuitFile { file, version, copy_length, checksums }))
     }
-
-    fn plan_read(self: &Arc<Self>, now: Duration, request: &ReadRequest) -> Result<Plan, StoreError> {
-        let mut state = self.lock_for_read();
-        let plan = self.plan(&mut state, now, request);
-        self.handle_error(&mut state, plan)
-    }
-
-    fn plan(
-        self: &Arc<Self>,
-        state: &mut State,
-        now: Duration,
-        request: &ReadRequest,
-    ) -> Result<Plan, StoreError> {
-        let ReadRequest { offset, length, .. } = *request;
-        let replica = self.id();
-        self.check_present(state)?;
-        request.check_version(replica, state.version)?;
-        let version = state.version;
-        if request.intact && state.interrupted {
-            return Err(StoreError::Interrupted { part: replica, version });
-        }
-        if request.not_in_doubt && state.in_doubt {
-            return Err(StoreError::InDoubt { part: replica });
-        }
-        self.touch(now);
-        let select = |copy_length: u64, table: &[u32]| {
-            let from = offset.min(copy_length);
-            let to = (offset + length).min(copy_length);
-            let first = from / BLOCK_SIZE;
-            let aligned = (first * BLOCK_SIZE, to.next_multiple_of(BLOCK_SIZE).min(copy_length));
-            let last = to.div_ceil(BLOCK_SIZE).max(first);
-            ((from, to), aligned, table.get(first as usize..last as usize).unwrap_or_default().to_vec())
-        };
-        let (Body { file, base, length: copy_length }, ((from, to), aligned, checksums)) =
-            self.body(state, select)?;
-        let (sequential, hot) = state.open.as_mut().map_or((false, false), |copy| {
-            let sequential = std::mem::replace(&mut copy.read_end, to) == from && from > 0;
-            (sequential, copy.dirty && now.saturating_sub(copy.last_write) < HOT_PERIOD)
-        });
-        let permit = self.permit(state);
-        Ok(Plan {
-            replica,
-            version,
-            copy_length,
-            requested: (from, to),
-            aligned,
-            checksums,
-            file,
-            base,
-            packed: state.packed,
-            hot,
-            sequential,
-            permit,
-        })
-    }
-
-    /// Whether to bypass the page cache: only for uncached data, in maximum-length reads or the last read of a copy.
-    fn is_read_past_cache(&self, plan: &Plan, now: Duration) -> bool {
-        let (start, end) = plan.aligned;
-        let length = end - start;
-        let is_long = CacheBypass::applies_to(length, plan.replica.is_full_copy()) || end >= plan.copy_length;
-        if plan.packed || !is_long || plan.file.is_cached(start, length) {
-            return false;
-        }
-        self.lock().open.as_mut().is_some_and(|copy| copy.past_cache.admit(now, start, length))
-    }
 }
 
 enum ReadFailure {
@@ -322,55 +283,174 @@ enum ReadFailure {
     Mismatch(u64),
 }
 
-/// The way from the disk to a buffer.
+/// Whether a read bypasses the page cache.
 #[derive(Clone, Copy)]
-enum Through {
+enum IoMode {
     Direct,
-    PageCache,
+    Buffered,
+}
+
+/// The bytes that a reply holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReplyRange {
+    /// Only the requested ones, which the server must verify, and give new checksums.
+    Requested,
+    /// The whole blocks around them, with their stored checksums.
+    WholeBlocks,
 }
 
 impl Plan {
-    fn result(&self, offset: u64, checksums: Vec<u32>, bytes: ReadBytes) -> ReadResult {
-        let version = self.version;
-        let copy_length = self.copy_length;
-        ReadResult { version, copy_length, offset, checksums, bytes }
+    /// Checks that the copy may serve a request, and keeps it from changing for as long as the plan lives.
+    fn new(chunk: &Arc<Chunk>, now: Duration, request: &ReadRequest) -> Result<Self, StoreError> {
+        let mut state = chunk.lock_for_read();
+        let plan = Self::under_lock(chunk, &mut state, now, request);
+        chunk.handle_error(&mut state, plan)
     }
 
-    fn zero_copy(self) -> ReadResult {
-        let (offset, end) = self.aligned;
-        let length = (end - offset) as usize;
-        ReadResult {
-            version: self.version,
-            copy_length: self.copy_length,
-            offset,
-            checksums: self.checksums,
-            bytes: ReadBytes::File(FileBytes {
-                file: self.file,
-                offset: self.base + offset,
-                length,
-                permit: self.permit,
-            }),
+    fn under_lock(
+        chunk: &Arc<Chunk>,
+        state: &mut State,
+        now: Duration,
+        request: &ReadRequest,
+    ) -> Result<Self, StoreError> {
+        let replica = chunk.id();
+        let version = state.version;
+        chunk.check_present(state)?;
+        request.check_version(replica, version)?;
+        if request.intact && state.interrupted {
+            return Err(StoreError::Interrupted { part: replica, version });
+        }
+        if request.not_in_doubt && state.in_doubt {
+            return Err(StoreError::InDoubt { part: replica });
+        }
+
+        chunk.touch(now);
+        let (body, selection) = chunk.body(state, |length, table| Selection::new(request, length, table))?;
+        let Body { file, base, length: copy_length } = body;
+        let Selection { requested, aligned, checksums } = selection;
+
+        // A packed copy is not open, and is neither of these.
+        let mut sequential = false;
+        let mut hot = false;
+        if let Some(copy) = &mut state.open {
+            sequential = requested.start > 0 && requested.start == copy.read_end;
+            hot = copy.dirty && now.saturating_sub(copy.last_write) < HOT_PERIOD;
+            copy.read_end = requested.end;
+        }
+
+        let packed = state.packed;
+        let permit = chunk.permit(state);
+        Ok(Self {
+            replica,
+            version,
+            copy_length,
+            requested,
+            aligned,
+            checksums,
+            file,
+            base,
+            packed,
+            hot,
+            sequential,
+            permit,
+        })
+    }
+
+    fn aligned_length(&self) -> u64 {
+        self.aligned.end - self.aligned.start
+    }
+
+    /// Returns where the first block begins in the file.
+    fn file_offset(&self) -> u64 {
+        self.base + self.aligned.start
+    }
+
+    /// Chooses whole blocks, unless the read is short or they would add too many bytes.
+    fn reply_range(&self, request: &ReadRequest) -> ReplyRange {
+        let requested_bytes = self.requested.end - self.requested.start;
+        let surplus_bytes = self.aligned_length() - requested_bytes;
+        if request.length < ZERO_COPY_MIN || surplus_bytes * REQUESTED_PER_SURPLUS > requested_bytes {
+            ReplyRange::Requested
+        } else {
+            ReplyRange::WholeBlocks
         }
     }
 
+    /// Whether to bypass the page cache: only for uncached data, in maximum-length reads or the last read of a copy.
+    fn bypasses_cache(&self, now: Duration) -> bool {
+        let start = self.aligned.start;
+        let length = self.aligned_length();
+        let is_long = CacheBypass::applies_to(length, self.replica.is_full_copy())
+            || self.aligned.end >= self.copy_length;
+        if self.packed || !is_long || self.file.is_cached(start, length) {
+            return false;
+        }
+        let mut state = self.permit.chunk().lock();
+        state.open.as_mut().is_some_and(|copy| copy.past_cache.admit(now, start, length))
+    }
+
+    fn result(&self, offset: u64, checksums: Vec<u32>, bytes: ReadBytes) -> ReadResult {
+        ReadResult { version: self.version, copy_length: self.copy_length, offset, checksums, bytes }
+    }
+
+    /// Returns the result for a buffer with all blocks.
+    fn whole_blocks(&self, buffer: Buffer) -> ReadResult {
+        let length = buffer.len();
+        self.result(self.aligned.start, self.checksums.clone(), ReadBytes::Memory { buffer, from: 0, length })
+    }
+
+    /// Returns the blocks as a range of the file. It takes over the permit, because the socket will refer to its pages.
+    fn zero_copy(self) -> ReadResult {
+        let file_offset = self.file_offset();
+        let length = self.aligned_length() as usize;
+        let Self { version, copy_length, aligned, checksums, file, permit, .. } = self;
+        let bytes = ReadBytes::File(FileBytes { file, offset: file_offset, length, permit });
+        ReadResult { version, copy_length, offset: aligned.start, checksums, bytes }
+    }
+
     /// Reads whole blocks, which the receiver verifies.
-    fn read_unverified(self, buffers: &Arc<BufferPool>, through: Through) -> Result<ReadResult, ReadFailure> {
-        let (start, end) = self.aligned;
-        let mut buffer = buffers.take((end - start) as usize);
-        let read = match through {
-            Through::Direct => self.file.read_bulk_at(&mut buffer, self.base + start),
-            Through::PageCache => self.file.read_exact_at(&mut buffer, self.base + start),
+    fn read_unverified(self, buffers: &Arc<BufferPool>, mode: IoMode) -> Result<ReadResult, ReadFailure> {
+        let mut buffer = buffers.take(self.aligned_length() as usize);
+        let read = match mode {
+            IoMode::Direct => self.file.read_bulk_at(&mut buffer, self.file_offset()),
+            IoMode::Buffered => self.file.read_exact_at(&mut buffer, self.file_offset()),
         };
         read.map_err(ReadFailure::Io)?;
-        let length = buffer.len();
-        Ok(self.result(start, self.checksums.clone(), ReadBytes::Memory { buffer, from: 0, length }))
+        Ok(self.whole_blocks(buffer))
+    }
+
+    /// Reads and verifies whole blocks, and returns `range` of them.
+    fn read_and_verify(
+        self,
+        buffers: &Arc<BufferPool>,
+        range: ReplyRange,
+    ) -> Result<ReadResult, ReadFailure> {
+        let mut buffer = buffers.take(self.aligned_length() as usize);
+        self.file.read_exact_at(&mut buffer, self.file_offset()).map_err(ReadFailure::Io)?;
+
+        // Without this, the new checksums of a partial block would vouch for damaged bytes.
+        let mut expected = self.checksums.iter();
+        for (block, section) in checksum::sections(self.aligned.start, &buffer) {
+            if expected.next() != Some(&checksum::of_section(self.replica, block, section)) {
+                return Err(ReadFailure::Mismatch(block.into()));
+            }
+        }
+        if range == ReplyRange::WholeBlocks {
+            return Ok(self.whole_blocks(buffer));
+        }
+
+        let Range { start, end } = self.requested;
+        let from = (start - self.aligned.start) as usize;
+        let length = (end - start) as usize;
+        let checksums = checksum::of_range(self.replica, start, &buffer[from..from + length]);
+        Ok(self.result(start, checksums, ReadBytes::Memory { buffer, from, length }))
     }
 
     /// Whether the last byte is missing from the page cache, or still on its way there. Unlike `cachestat(2)`, every
     /// supported kernel can tell that.
     fn needs_disk(&self) -> bool {
         let Some(fd) = self.file.fd() else { return false };
-        let last = self.base + self.aligned.1 - 1;
+        let last = self.base + self.aligned.end - 1;
         let read = rustix::io::preadv2(fd, &mut [IoSliceMut::new(&mut [0])], last, ReadWriteFlags::NOWAIT);
         read == Err(Errno::AGAIN)
     }
@@ -381,35 +461,9 @@ impl Plan {
         if self.sequential
             && let Some(fd) = self.file.fd()
             && let Err(error) =
-                rustix::fs::fadvise(fd, self.aligned.1, READ_AHEAD, rustix::fs::Advice::WillNeed)
+                rustix::fs::fadvise(fd, self.aligned.end, READ_AHEAD, rustix::fs::Advice::WillNeed)
         {
             tracing::trace!(%error, "failed to start read-ahead");
         }
-    }
-
-    /// Reads and verifies whole blocks. Returns the requested range if `exact`, otherwise the blocks.
-    fn read_and_verify(self, buffers: &Arc<BufferPool>, exact: bool) -> Result<ReadResult, ReadFailure> {
-        let (start, end) = self.aligned;
-        let mut buffer = buffers.take((end - start) as usize);
-        self.file.read_exact_at(&mut buffer, self.base + start).map_err(ReadFailure::Io)?;
-        let mut expected = self.checksums.iter();
-        for (block, section) in checksum::sections(start, &buffer) {
-            if expected.next() != Some(&checksum::of_section(self.replica, block, section)) {
-                return Err(ReadFailure::Mismatch(block.into()));
-            }
-        }
-        if !exact {
-            let length = buffer.len();
-            return Ok(self.result(
-                start,
-                self.checksums.clone(),
-                ReadBytes::Memory { buffer, from: 0, length },
-            ));
-        }
-        let (range_start, range_end) = self.requested;
-        let from = (range_start - start) as usize;
-        let length = (range_end - range_start) as usize;
-        let checksums = checksum::of_range(self.replica, range_start, &buffer[from..from + length]);
-        Ok(self.result(range_start, checksums, ReadBytes::Memory { buffer, from, length }))
     }
 }

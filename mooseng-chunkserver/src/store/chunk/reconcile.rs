@@ -79,8 +79,8 @@ impl Chunk {
         let Some(copy) = state.open.as_mut() else { return Err(StoreError::NotFound { part: self.id() }) };
         // Make the copy clean before reporting: a crash would leave a dirty copy in doubt, and the others may be stale
         // by then.
-        self.sync_data_file(copy)?;
-        self.store_clean(copy, flags)?;
+        self.files().sync_data_file(copy)?;
+        self.files().store_clean(copy, flags)?;
         state.in_doubt = false;
         self.set_version(state, version);
         self.disk.events.record(self.id(), CopyEvent::Present { version, in_doubt: false, verified: false });

@@ -48,32 +48,31 @@ pub(crate) struct StagedCopy {
 impl StagedCopy {
     /// Begins a copy of `chunk`.
     pub(crate) fn begin(chunk: Arc<Chunk>) -> Result<Self, StoreError> {
-        chunk.disk.ensure_space(CHUNK_SIZE);
-        if chunk.disk.is_short_of_space() {
-            return Err(chunk.disk.no_space(chunk.id()));
+        chunk.disk.space().ensure_space(CHUNK_SIZE);
+        if chunk.disk.space().is_short_of_space() {
+            return Err(chunk.disk.space().no_space(chunk.id()));
         }
         let number = chunk.disk.next_incoming();
         let state = chunk.lock();
         let changes = state.changes;
-        let may_be_packed = chunk.may_be_packed(&state);
+        let is_packable = may_be_packed(&chunk, &state);
         drop(state);
         let sketcher = chunk.sketcher();
-        let small = Vec::new();
-        let table = Vec::new();
+
         let mut staged = Self {
             chunk,
             number,
             data: None,
-            small,
+            small: Vec::new(),
             length: 0,
             unsynced: 0,
-            table,
+            table: Vec::new(),
             sketcher,
             changes,
             origin: 0,
             encoding: ShardEncoding::default(),
         };
-        if !may_be_packed {
+        if !is_packable {
             staged.file()?;
         }
         Ok(staged)
@@ -100,12 +99,13 @@ impl StagedCopy {
             return Ok(Arc::clone(data));
         }
         let disk = &self.chunk.disk;
-        let data =
-            disk.disk.open(&disk.incoming_path(self.chunk.id(), self.number, DATA), OpenMode::CreateNew);
+        let data = disk
+            .disk
+            .open(&disk.layout().incoming_path(self.chunk.id(), self.number, DATA), OpenMode::CreateNew);
         let data = data.map_err(|source| self.classify_error(source))?;
         self.data = Some(Arc::clone(&data));
         let written = write_around_holes(&*data, 0, &std::mem::take(&mut self.small));
-        disk.consume_space(written.map_err(|source| self.classify_error(source))?);
+        disk.space().consume_space(written.map_err(|source| self.classify_error(source))?);
         Ok(data)
     }
 
@@ -142,6 +142,7 @@ impl StagedCopy {
         if !checksum::matches(replica, self.length, bytes, checksums) {
             return Err(StoreError::DamagedOnTheWay { part: replica });
         }
+
         // A sparse copy is not packed, because a record has no holes.
         let (blocks, _) = bytes.as_chunks::<{ BLOCK_SIZE as usize }>();
         let is_dense = || !blocks.iter().any(|block| is_zeros(block));
@@ -151,13 +152,14 @@ impl StagedCopy {
             let data = self.file()?;
             let written = write_around_holes(&*data, self.length, bytes);
             let written = written.map_err(|source| self.classify_error(source))?;
-            self.chunk.disk.consume_space(written);
+            self.chunk.disk.space().consume_space(written);
             self.unsynced += written;
             if self.unsynced >= SYNC_EVERY {
                 self.unsynced = 0;
                 data.sync_data().map_err(|source| self.classify_error(source))?;
             }
         }
+
         self.table.extend_from_slice(checksums);
         if let Some(sketcher) = &mut self.sketcher {
             sketcher.add(bytes);
@@ -172,14 +174,18 @@ impl StagedCopy {
         if state.phase == Phase::Gone {
             return Err(StoreError::Busy { part: chunk.id(), why: "deleted while it was fetched" });
         }
-        if state.phase == Phase::Present && state.version >= version {
-            if !(replace && state.in_doubt && state.version == version) {
-                chunk.report_again(state);
-                return Ok(false);
-            }
-            if state.changes != self.changes {
-                return Err(StoreError::Busy { part: chunk.id(), why: "written while it was fetched" });
-            }
+        if state.phase != Phase::Present || state.version < version {
+            return Ok(true);
+        }
+
+        let replaces_copy_in_doubt = replace && state.in_doubt && state.version == version;
+        if !replaces_copy_in_doubt {
+            chunk.report_again(state);
+            return Ok(false);
+        }
+        // The fetched data may lack a write that the existing copy has acknowledged meanwhile.
+        if state.changes != self.changes {
+            return Err(StoreError::Busy { part: chunk.id(), why: "written while it was fetched" });
         }
         Ok(true)
     }
@@ -192,12 +198,12 @@ impl StagedCopy {
         if !self.is_wanted(&state, version, false)? && state.packed {
             return Ok(true);
         }
-        if !chunk.may_be_packed(&state) {
+        if !may_be_packed(chunk, &state) {
             return Ok(false);
         }
-        let mut copy = [Packing { chunk, state, content }];
-        pack(&chunk.disk, &mut copy)?;
-        chunk.mark_verified(&mut copy[0].state, None);
+        let mut packing = Packing { chunk, state, content };
+        pack(&chunk.disk, std::slice::from_mut(&mut packing))?;
+        chunk.mark_verified(&mut packing.state, None);
         Ok(true)
     }
 
@@ -212,19 +218,16 @@ impl StagedCopy {
         let chunk = &self.chunk;
         let disk = &self.chunk.disk;
         let meta = self.write_sidecar(version).map_err(|source| self.classify_error(source))?;
+
         let mut state = chunk.lock_for_write()?;
         if !self.is_wanted(&state, version, replace)? {
             return Ok(());
         }
-        let present = state.phase == Phase::Present;
-        let synced = data.sync_data().and_then(|()| meta.sync_data());
-        let placed = synced.map_err(|source| chunk.disk_failure(source)).and_then(|()| self.place());
-        let placed = placed.and_then(|()| match chunk.retire_record(&mut state) {
-            Err(failed @ StoreError::Disk { .. }) => Err(failed),
-            // The files win over a record that remains.
-            _ => Ok(()),
-        });
-        chunk.handle_error(&mut state, placed)?;
+        let was_present = state.phase == Phase::Present;
+        let installed = self.install(&mut state, &*data, &*meta);
+        chunk.handle_error(&mut state, installed)?;
+
+        // Open descriptors would still refer to the replaced files.
         chunk.close(&mut state);
         state.phase = Phase::Present;
         chunk.begin_change(&mut state);
@@ -234,12 +237,25 @@ impl StagedCopy {
         chunk.publish(&state);
         disk.damaged().unmark(chunk.id());
         disk.create_log.erase(chunk.id());
-        if !present {
+        if !was_present {
             disk.count_copy();
         }
-        // The data was verified on arrival and written from the same buffer.
+
+        // This reports the copy to the leader. Its data was verified on arrival and written from the same buffer.
         chunk.mark_verified(&mut state, self.sketcher.as_ref().map(Sketcher::finish));
         Ok(())
+    }
+
+    /// Durably replaces the copy's files or record with the staged files.
+    fn install(&self, state: &mut State, data: &dyn DiskFile, meta: &dyn DiskFile) -> Result<(), StoreError> {
+        // Without these syncs, a power cut could leave a partial copy under the final name.
+        data.sync_data().and_then(|()| meta.sync_data()).map_err(|source| self.chunk.disk_failure(source))?;
+        self.move_into_place()?;
+        match self.chunk.unpacker().retire_record(state) {
+            Err(failure @ StoreError::Disk { .. }) => Err(failure),
+            // The files win over a record that remains.
+            _ => Ok(()),
+        }
     }
 
     fn write_sidecar(&self, version: ChunkVersion) -> std::io::Result<Arc<dyn DiskFile>> {
@@ -248,12 +264,15 @@ impl StagedCopy {
         // Once the sidecar exists, the next start publishes the copy if its path is free.
         disk.change_log.record(chunk.id())?;
         let table = encode_table(&self.table);
-        let path = disk.incoming_path(chunk.id(), self.number, META);
+        let path = disk.layout().incoming_path(chunk.id(), self.number, META);
         let meta = disk.disk.open(&path, OpenMode::CreateNew)?;
         meta.set_len(SIDECAR_SIZE)?;
         meta.write_all_at(&table, TABLE_OFFSET)?;
         meta.write_all_at(
-            &chunk.fetched_header(version, &table, self.length).encode_fetched(self.origin, self.encoding),
+            &chunk
+                .files()
+                .fetched_header(version, &table, self.length)
+                .encode_fetched(self.origin, self.encoding),
             0,
         )?;
         Ok(meta)
@@ -265,19 +284,23 @@ impl StagedCopy {
 
     /// Moves the files into place. The old sidecar is removed first, so a crash never pairs one copy's sidecar with
     /// another's data. The next start completes the move (`recovery/scan.rs`).
-    fn place(&self) -> Result<(), StoreError> {
+    fn move_into_place(&self) -> Result<(), StoreError> {
         let chunk = &self.chunk;
         let disk = &self.chunk.disk;
-        let data = disk.data_path(chunk.id());
-        let meta = disk.meta_path(chunk.id());
-        let directory = disk.directory(chunk.id());
-        disk.sync_incoming().map_err(|source| chunk.disk_failure(source))?;
+        let data = disk.layout().data_path(chunk.id());
+        let meta = disk.layout().meta_path(chunk.id());
+        let directory = disk.layout().directory(chunk.id());
+        disk.layout().sync_incoming().map_err(|source| chunk.disk_failure(source))?;
         // Log again, in case a catalogue was begun since the sidecar was written.
         disk.change_log.record(chunk.id()).map_err(chunk.io())?;
-        disk.remove_if_exists(&meta).map_err(chunk.io())?;
+        disk.layout().remove_if_exists(&meta).map_err(chunk.io())?;
         disk.disk.sync_dir(&directory).map_err(|source| chunk.disk_failure(source))?;
-        disk.disk.rename(&disk.incoming_path(chunk.id(), self.number, DATA), &data).map_err(chunk.io())?;
-        disk.disk.rename(&disk.incoming_path(chunk.id(), self.number, META), &meta).map_err(chunk.io())?;
+        disk.disk
+            .rename(&disk.layout().incoming_path(chunk.id(), self.number, DATA), &data)
+            .map_err(chunk.io())?;
+        disk.disk
+            .rename(&disk.layout().incoming_path(chunk.id(), self.number, META), &meta)
+            .map_err(chunk.io())?;
         disk.disk.sync_dir(&directory).map_err(|source| chunk.disk_failure(source))
     }
 }
@@ -327,21 +350,21 @@ impl Drop for StagedCopy {
             return;
         }
         for extension in [DATA, META] {
-            let path = self.chunk.disk.incoming_path(self.chunk.id(), self.number, extension);
+            let path = self.chunk.disk.layout().incoming_path(self.chunk.id(), self.number, extension);
             // The files are already gone if the copy was published. The next start removes any leftovers.
-            drop(self.chunk.disk.remove_if_exists(&path));
+            drop(self.chunk.disk.layout().remove_if_exists(&path));
         }
     }
 }
 
-impl Chunk {
-    /// Whether a fetched copy may become a record. One that replaces files or a damaged copy does not, because a power
-    /// cut could bring those files back.
-    fn may_be_packed(&self, state: &State) -> bool {
-        let has_no_files = state.phase == Phase::Absent || state.phase == Phase::Present && state.packed;
-        self.disk.packs.is_allowed() && self.id().is_full_copy() && has_no_files
-    }
+/// Whether a fetched copy may become a record. One that replaces files or a damaged copy does not, because a power
+/// cut could bring those files back.
+fn may_be_packed(chunk: &Chunk, state: &State) -> bool {
+    let has_no_files = state.phase == Phase::Absent || state.phase == Phase::Present && state.packed;
+    chunk.disk.packs.is_allowed() && chunk.id().is_full_copy() && has_no_files
+}
 
+impl Chunk {
     /// Releases the placement of a copy that was never created.
     pub(crate) fn cancel_placement(&self) {
         let mut state = self.lock();

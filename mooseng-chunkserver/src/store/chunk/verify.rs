@@ -38,10 +38,17 @@ pub(crate) struct Verification {
     last_used_ms: u64,
 }
 
+/// Identifies a copy's content. If it differs, the pieces verified so far say nothing about the copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Snapshot {
     version: ChunkVersion,
     changes: u64,
+}
+
+impl Snapshot {
+    fn of(state: &State) -> Self {
+        Self { version: state.version, changes: state.changes }
+    }
 }
 
 /// The result of a verification step.
@@ -69,6 +76,18 @@ struct Piece {
 }
 
 impl Piece {
+    /// Returns the piece at `from`, empty past the end. Opens the copy without marking it as used.
+    fn plan(chunk: &Arc<Chunk>, state: &mut State, from: u64) -> Result<Self, StoreError> {
+        let select = |copy_length: u64, table: &[u32]| {
+            let to = (from + PIECE).min(copy_length);
+            let from = from.min(copy_length);
+            let blocks = (from / BLOCK_SIZE) as usize..to.div_ceil(BLOCK_SIZE) as usize;
+            (from, to, table.get(blocks).unwrap_or_default().to_vec())
+        };
+        let (Body { file, base, length: copy_length }, (from, to, checksums)) = chunk.body(state, select)?;
+        Ok(Self { from, to, copy_length, checksums, file, base, permit: chunk.permit(state) })
+    }
+
     /// Applies `read` to the bytes. Cached data is mapped; from disk, `pread(2)` into `buffer` is faster.
     fn read<T>(&self, buffer: &mut Vec<u8>, read: impl Fn(&[u8]) -> T) -> io::Result<T> {
         let length = usize::try_from(self.to - self.from).unwrap_or(0);
@@ -128,6 +147,7 @@ impl Verification {
             // Drop cached pages so that the data comes from the disk.
             drop_cached_pages(&*piece.file, piece.base, piece.copy_length);
         }
+
         let replica = self.chunk.id();
         let from = piece.from;
         let to = piece.to;
@@ -141,11 +161,12 @@ impl Verification {
         if self.cold {
             drop_cached_pages(&*piece.file, piece.base + from, to - from);
         }
-        let Piece { checksums, permit, base, copy_length, .. } = piece;
+
+        let Piece { checksums: expected, permit, base, copy_length, .. } = piece;
         // Error handling waits for all permits.
         drop(permit);
-        let (sums, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
-        if sums == checksums {
+        let (found, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
+        if found == expected {
             self.chunk.disk().verified_bytes.add(to - from);
             self.at = to;
             self.sketcher = sketcher;
@@ -153,8 +174,10 @@ impl Verification {
             let is_whole_record = base > 0 && to == copy_length;
             return Ok(if is_whole_record { self.end(copy_length) } else { VerifyStatus::InProgress });
         }
-        let good = sums.iter().zip(&checksums).take_while(|(found, expected)| found == expected).count();
-        let why = format!("block {} does not match its checksum", from / BLOCK_SIZE + good as u64);
+
+        let intact_blocks =
+            found.iter().zip(&expected).take_while(|(found, expected)| found == expected).count();
+        let why = format!("block {} does not match its checksum", from / BLOCK_SIZE + intact_blocks as u64);
         match self.chunk.handle_error_unlocked(StoreError::Broken { part: replica, why }) {
             // A slow reader prevents moving the copy aside; the retry finds the damage again.
             StoreError::Busy { .. } => Ok(self.restart()),
@@ -167,15 +190,15 @@ impl Verification {
         let chunk = &self.chunk;
         let mut state = chunk.lock_for_read();
         chunk.check_present(&state)?;
-        let now = Snapshot { version: state.version, changes: state.changes };
-        if self.snapshot.is_some_and(|snapshot| snapshot != now) {
+        let current = Snapshot::of(&state);
+        if self.snapshot.is_some_and(|snapshot| snapshot != current) {
             return Ok(None);
         }
         if self.snapshot.is_none() {
             self.cold = state.open.is_none();
-            self.snapshot = Some(now);
+            self.snapshot = Some(current);
         }
-        let piece = chunk.piece(&mut state, self.at);
+        let piece = Piece::plan(chunk, &mut state, self.at);
         chunk.handle_error(&mut state, piece).map(Some)
     }
 
@@ -193,10 +216,10 @@ impl Verification {
     /// Completes the verification, or restarts it if the copy has changed.
     fn end(&mut self, length: u64) -> VerifyStatus {
         let state = self.chunk.lock();
-        let now = Snapshot { version: state.version, changes: state.changes };
-        let same = self.chunk.check_present(&state).is_ok() && self.snapshot == Some(now);
+        let current = Snapshot::of(&state);
+        let is_unchanged = self.chunk.check_present(&state).is_ok() && self.snapshot == Some(current);
         drop(state);
-        if !same {
+        if !is_unchanged {
             return self.restart();
         }
         if self.cold && self.chunk.last_used_ms() == self.last_used_ms {
@@ -213,8 +236,8 @@ impl Verification {
             // The code that removed the copy has reported that.
             return;
         }
-        let now = Snapshot { version: state.version, changes: state.changes };
-        if matches!(status, VerifyStatus::Verified(_)) && self.snapshot == Some(now) {
+        let current = Snapshot::of(&state);
+        if matches!(status, VerifyStatus::Verified(_)) && self.snapshot == Some(current) {
             self.chunk.mark_verified(&mut state, self.sketcher.as_ref().map(Sketcher::finish));
         } else {
             self.chunk.report_again(&state);
@@ -223,18 +246,6 @@ impl Verification {
 }
 
 impl Chunk {
-    /// Returns the piece at `from`, empty past the end. Opens the copy without marking it as used.
-    fn piece(self: &Arc<Self>, state: &mut State, from: u64) -> Result<Piece, StoreError> {
-        let select = |copy_length: u64, table: &[u32]| {
-            let to = (from + PIECE).min(copy_length);
-            let from = from.min(copy_length);
-            let blocks = (from / BLOCK_SIZE) as usize..to.div_ceil(BLOCK_SIZE) as usize;
-            (from, to, table.get(blocks).unwrap_or_default().to_vec())
-        };
-        let (Body { file, base, length: copy_length }, (from, to, checksums)) = self.body(state, select)?;
-        Ok(Piece { from, to, copy_length, checksums, file, base, permit: self.permit(state) })
-    }
-
     /// Marks the copy as verified, and stores the sketch of a shard.
     pub(in crate::store) fn mark_verified(&self, state: &mut State, sketch: Option<Sketch>) {
         state.verified = true;

@@ -65,7 +65,7 @@ impl BackupDir<'_> {
     pub(crate) fn write(self, id: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let file = self.0.disk.open(&self.path(id, UNFINISHED), OpenMode::Write)?;
         file.write_all_at(bytes, offset)?;
-        self.0.consume_space(bytes.len() as u64);
+        self.0.space().consume_space(bytes.len() as u64);
         file.sync_data()
     }
 
@@ -75,12 +75,14 @@ impl BackupDir<'_> {
     }
 
     pub(crate) fn remove(self, id: &str) -> io::Result<()> {
-        self.0.remove_if_exists(&self.path(id, EXTENSION))?;
-        self.0.measure()
+        self.0.layout().remove_if_exists(&self.path(id, EXTENSION))?;
+        self.0.space().measure()
     }
 
     pub(crate) fn discard_unfinished(self) -> io::Result<()> {
-        self.unfinished().iter().try_for_each(|(id, _)| self.0.remove_if_exists(&self.path(id, UNFINISHED)))
+        self.unfinished()
+            .iter()
+            .try_for_each(|(id, _)| self.0.layout().remove_if_exists(&self.path(id, UNFINISHED)))
     }
 
     /// Returns the addresses of the cluster's chunkservers, as last stored.

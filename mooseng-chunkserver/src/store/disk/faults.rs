@@ -11,6 +11,11 @@ use crate::copy_events::CopyEvent;
 use crate::store::error::StoreError;
 
 impl ChunkDisk {
+    /// Builds the error of a copy that, once handled, takes this disk out of service.
+    pub(in crate::store) fn failure(&self, replica: ReplicaId, source: io::Error) -> StoreError {
+        StoreError::Disk { part: replica, path: self.root.clone(), source }
+    }
+
     /// Whether the disk is out of service: failed or removed.
     pub(crate) fn failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
@@ -56,7 +61,7 @@ impl ChunkDisk {
     pub(crate) fn classify_error(&self, replica: ReplicaId, source: io::Error) -> StoreError {
         use io::ErrorKind::{AlreadyExists, NotFound, UnexpectedEof};
         match source.kind() {
-            _ if is_full(&source) => self.no_space(replica),
+            _ if is_full(&source) => self.space().no_space(replica),
             NotFound => StoreError::Broken { part: replica, why: "one of its files is missing".into() },
             UnexpectedEof => {
                 StoreError::Broken { part: replica, why: "one of its files is too short".into() }
@@ -106,7 +111,7 @@ impl ChunkDisk {
     }
 
     fn move_to_damaged(&self, replica: ReplicaId, is_old: bool) {
-        match self.damaged.move_in(replica, &self.paths(replica), is_old) {
+        match self.damaged.move_in(replica, &self.layout().paths(replica), is_old) {
             Ok(()) => self.create_log.erase(replica),
             Err(error) => self.fail(&error),
         }

@@ -70,6 +70,6 @@ impl ChunkDisk {
 
     /// Removes the marker, so that the next start assumes unsynced data was lost.
     pub(super) fn remove_mount_marker(&self) -> io::Result<()> {
-        self.remove_if_exists(&self.root().join(MARKER_FILE))
+        self.layout().remove_if_exists(&self.root().join(MARKER_FILE))
     }
 }

@@ -95,7 +95,7 @@ impl ChunkDisk {
         replica: ReplicaId,
         change: impl FnOnce(&Packs) -> io::Result<T>,
     ) -> Result<T, StoreError> {
-        let failure = |source| StoreError::Disk { part: replica, path: self.root.clone(), source };
+        let failure = |source| self.failure(replica, source);
         let packs = self.usable_packs();
         let packs = packs.ok_or_else(|| failure(io::Error::other("out of use since an earlier error")))?;
         change(&packs).map_err(|source| {
@@ -115,10 +115,10 @@ impl ChunkDisk {
     /// Whether a copy of `bytes` may be unpacked. That may use half of the reserve, so that a full disk still allows
     /// overwriting and truncating; the other half is left for compaction. May purge the quarantine.
     pub(in crate::store) fn has_space_to_unpack(&self, bytes: u64) -> bool {
-        let fits = || self.space().1.saturating_sub(self.reserve() / 2) >= bytes;
+        let fits = || self.space().free_bytes().saturating_sub(self.space().reserve() / 2) >= bytes;
         // A refusal may delete a surplus copy, so it must not rest on an old measurement.
-        if !fits() && self.measure().is_ok() && !fits() {
-            self.ensure_space(bytes);
+        if !fits() && self.space().measure().is_ok() && !fits() {
+            self.space().ensure_space(bytes);
         }
         fits()
     }

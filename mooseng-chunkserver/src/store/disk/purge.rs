@@ -7,6 +7,7 @@ use mooseng_types::CHUNK_SIZE;
 
 use super::ChunkDisk;
 use super::errors::{is_full, out_of_files};
+use super::space::DiskSpace;
 use crate::time::Now;
 
 /// Maximum expired copies or bundles purged from quarantine per housekeeping round, so that a start with all clocks
@@ -25,39 +26,41 @@ impl ChunkDisk {
         let latest = || self.quarantine.last_expiry();
         self.expiry.lock().advance(now, latest)
     }
+}
 
+impl DiskSpace<'_> {
     /// Purges a few expired copies from quarantine, and more if space is short. Call every second, after
-    /// [`Self::probe`].
+    /// [`ChunkDisk::probe`].
     pub(crate) fn purge_quarantine(&self, now_unix_s: u64) {
-        if self.failed() {
+        if self.disk.failed() {
             return;
         }
         let wanted = self.free_space_target();
-        let purged = self.quarantine.delete_expired(now_unix_s, EXPIRED_PER_ROUND).and_then(|deleted| {
+        let purged = self.disk.quarantine.delete_expired(now_unix_s, EXPIRED_PER_ROUND).and_then(|deleted| {
             if deleted > 0 {
-                tracing::info!(disk = %self.root.display(), copies = deleted, "purged expired copies from quarantine");
+                tracing::info!(disk = %self.disk.root.display(), copies = deleted, "purged expired copies from quarantine");
             }
             // The amount needed is unknown, so purge one step per round in which a request was refused.
-            self.purge_for_space(wanted, self.refused_for_space.swap(false, Ordering::Relaxed))
+            self.purge_for_space(wanted, self.disk.refused_for_space.swap(false, Ordering::Relaxed))
         });
         self.check_purge(purged);
     }
 
     /// The free space below which the disk is short of space.
     pub(in crate::store) fn free_space_target(&self) -> u64 {
-        let total = self.space().0;
+        let total = self.total_bytes();
         FREE_SPACE_TARGET.min(total / 20).max((2 * CHUNK_SIZE).min(total / 8))
     }
 
     /// Makes the next round purge some of the quarantine.
     pub(in crate::store) fn ask_for_space(&self) {
-        self.refused_for_space.store(true, Ordering::Relaxed);
+        self.disk.refused_for_space.store(true, Ordering::Relaxed);
     }
 
     /// Purges the quarantine if it lacks `bytes` or inodes, so that quarantined copies never cause a refusal. May
     /// block on the disk.
     pub(in crate::store) fn ensure_space(&self, bytes: u64) {
-        if self.counted_space() < bytes && !self.failed() {
+        if self.counted_space() < bytes && !self.disk.failed() {
             self.check_purge(self.purge_for_space(bytes, false));
         }
     }
@@ -65,11 +68,11 @@ impl ChunkDisk {
     /// Purges the quarantine early, in expiry order, until `wanted` bytes are free. With `force_step`, purges at least one
     /// step.
     fn purge_for_space(&self, wanted: u64, force_step: bool) -> io::Result<()> {
-        let _guard = self.purge_lock.lock();
+        let _guard = self.disk.purge_lock.lock();
         let mut deleted = 0;
         for step in 0..PURGE_STEPS {
             let continues = self.counted_space() < wanted || force_step && step == 0;
-            let count = if continues { self.quarantine.delete_first(PURGE_STEP << step)? } else { 0 };
+            let count = if continues { self.disk.quarantine.delete_first(PURGE_STEP << step)? } else { 0 };
             if count == 0 {
                 break;
             }
@@ -78,7 +81,7 @@ impl ChunkDisk {
         }
         if deleted > 0 {
             tracing::warn!(
-                disk = %self.root.display(), copies = deleted,
+                disk = %self.disk.root.display(), copies = deleted,
                 "low free space on the disk; purged quarantined copies early"
             );
         }
@@ -90,9 +93,9 @@ impl ChunkDisk {
         match purged {
             // Some file systems need free space to delete a file.
             Err(error) if is_full(&error) || out_of_files(&error) => {
-                tracing::warn!(disk = %self.root.display(), %error, "failed to purge the quarantine; retrying later");
+                tracing::warn!(disk = %self.disk.root.display(), %error, "failed to purge the quarantine; retrying later");
             }
-            Err(error) => self.fail(&error),
+            Err(error) => self.disk.fail(&error),
             Ok(()) => {}
         }
     }

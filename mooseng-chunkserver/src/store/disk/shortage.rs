@@ -11,9 +11,10 @@ use mooseng_env::disk::OpenMode;
 use mooseng_types::CHUNK_SIZE;
 use parking_lot::Mutex;
 
+use super::INCOMING;
 use super::errors::is_full;
 use super::latency::incompressible_bytes;
-use super::{ChunkDisk, INCOMING};
+use super::space::DiskSpace;
 
 /// A copy has a data file and a sidecar.
 const INODES_PER_COPY: u64 = 2;
@@ -55,15 +56,15 @@ pub(super) struct Limits {
     trial: Mutex<()>,
 }
 
-impl ChunkDisk {
+impl DiskSpace<'_> {
     /// Returns the total and free inodes as last measured; `None` if the file system does not count them.
     pub(crate) fn inodes(&self) -> Option<(u64, u64)> {
-        *self.limits.inodes.lock()
+        *self.disk.limits.inodes.lock()
     }
 
     pub(super) fn measure_inodes(&self) {
-        let inodes = self.disk.inode_counts(&self.root);
-        *self.limits.inodes.lock() = inodes;
+        let inodes = self.disk.disk.inode_counts(&self.disk.root);
+        *self.disk.limits.inodes.lock() = inodes;
     }
 
     /// Returns how many more copies the inodes allow.
@@ -74,7 +75,7 @@ impl ChunkDisk {
 
     /// Bytes that new copies may take. Existing copies need no inode, and may grow by [`Self::free_space`].
     pub(crate) fn space_for_new_copies(&self) -> u64 {
-        if self.limits.is_refusing.load(Ordering::Relaxed) { 0 } else { self.counted_space() }
+        if self.disk.limits.is_refusing.load(Ordering::Relaxed) { 0 } else { self.counted_space() }
     }
 
     /// Bytes that new copies may take according to the file system's counts.
@@ -85,11 +86,11 @@ impl ChunkDisk {
     /// Returns why the disk takes no new copies although it has free bytes.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         // XFS and ZFS make inodes from free blocks, so a full disk lacks both.
-        if self.failed() || self.free_space() == 0 {
+        if self.disk.failed() || self.free_space() == 0 {
             None
         } else if self.copies_left() == 0 {
             Some(Shortage::Inodes)
-        } else if self.limits.is_refusing.load(Ordering::Relaxed) {
+        } else if self.disk.limits.is_refusing.load(Ordering::Relaxed) {
             Some(Shortage::Refused)
         } else {
             None
@@ -98,23 +99,23 @@ impl ChunkDisk {
 
     /// Runs a trial if a call has been refused since the last one began. A refused trial thus causes the next.
     pub(super) fn check_refusals(&self) -> io::Result<()> {
-        let Some(_guard) = self.limits.trial.try_lock() else { return Ok(()) };
-        let refusals = self.meter().refusals.get();
+        let Some(_guard) = self.disk.limits.trial.try_lock() else { return Ok(()) };
+        let refusals = self.disk.meter().refusals.get();
         // The counts may explain the refusal. If they improve, the trial follows then.
-        if self.counted_space() == 0 || self.limits.refusals_tried.load(Ordering::Relaxed) == refusals {
+        if self.counted_space() == 0 || self.disk.limits.refusals_tried.load(Ordering::Relaxed) == refusals {
             return Ok(());
         }
-        let paths = TRIAL_FILES.map(|name| self.root.join(INCOMING).join(name));
+        let paths = TRIAL_FILES.map(|name| self.disk.root.join(INCOMING).join(name));
         let tried = paths.iter().try_for_each(|path| self.try_file(path));
-        let removed = paths.iter().try_for_each(|path| self.remove_if_exists(path));
+        let removed = paths.iter().try_for_each(|path| self.disk.layout().remove_if_exists(path));
         let outcome = if tried.is_err() { tried } else { removed };
         let is_refusing = match outcome {
             Ok(()) => false,
             Err(error) if is_full(&error) => true,
             Err(error) => return Err(error),
         };
-        self.limits.refusals_tried.store(refusals, Ordering::Relaxed);
-        self.limits.is_refusing.store(is_refusing, Ordering::Relaxed);
+        self.disk.limits.refusals_tried.store(refusals, Ordering::Relaxed);
+        self.disk.limits.is_refusing.store(is_refusing, Ordering::Relaxed);
         if is_refusing {
             self.ask_for_space();
         }
@@ -125,8 +126,8 @@ impl ChunkDisk {
     fn try_file(&self, path: &Path) -> io::Result<()> {
         // Half of the free space stays for the file system's overhead and for other writers.
         let bytes = (CHUNK_SIZE.min(self.free_space() / 2) / INODES_PER_COPY).max(1);
-        self.remove_if_exists(path)?;
-        let file = self.disk.open(path, OpenMode::CreateNew)?;
+        self.disk.layout().remove_if_exists(path)?;
+        let file = self.disk.disk.open(path, OpenMode::CreateNew)?;
         match file.allocate(0, bytes) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 file.write_all_at(&incompressible_bytes(bytes.min(TRIAL_WRITE_BYTES) as usize, 0), 0)
@@ -137,11 +138,11 @@ impl ChunkDisk {
 
     /// Logs the beginning and the end of a shortage.
     pub(super) fn log_shortage(&self, before: Option<Shortage>) {
-        let disk = self.root.display();
+        let disk = self.disk.root.display();
         match self.shortage() {
             now if now == before => {}
             Some(shortage) => tracing::warn!(%disk, why = shortage.describe(), "disk takes no new copies"),
-            None if self.failed() || self.free_space() == 0 => {}
+            None if self.disk.failed() || self.free_space() == 0 => {}
             None => tracing::info!(%disk, "disk takes new copies again"),
         }
     }

@@ -26,12 +26,12 @@ impl ChunkDisk {
             // No power cut has removed this file, and it may have held synced data. An empty one would read as zeros.
             let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
             if self.create_log.was_named(replica)
-                && self.disk.open(&self.data_path(replica), OpenMode::Read).is_err_and(is_missing)
+                && self.disk.open(&self.layout().data_path(replica), OpenMode::Read).is_err_and(is_missing)
             {
                 self.create_log.erase(replica);
                 continue;
             }
-            for path in [self.data_path(replica), self.meta_path(replica)] {
+            for path in [self.layout().data_path(replica), self.layout().meta_path(replica)] {
                 match self.disk.open(&path, OpenMode::CreateNew) {
                     // A broken copy tells the writer of the loss too, and the disk's other copies stay in service.
                     Err(error) if is_full(&error) => self.damaged().mark(replica),
@@ -46,7 +46,7 @@ impl ChunkDisk {
     /// Makes a new copy's file names durable.
     pub(in crate::store) fn sync_names(&self, replica: ReplicaId) -> io::Result<()> {
         if self.create_log.has_unsynced_names(replica) {
-            self.disk.sync_dir(&self.directory(replica))?;
+            self.disk.sync_dir(&self.layout().directory(replica))?;
             self.create_log.mark_names_durable(replica);
         }
         Ok(())

@@ -51,12 +51,12 @@ impl Catalogue {
         let generation = Self::load(disk).map_or(1, |old| old.generation + 1);
         let path = disk.change_log.path(generation);
         // A process killed during a rewrite may have left this file.
-        disk.remove_if_exists(&path)?;
+        disk.layout().remove_if_exists(&path)?;
         disk.change_log.begin(generation)?;
         let bytes = Self::new(generation, list()).encode();
         let written = disk.disk.write_whole(&disk.change_log.catalogue(), &bytes);
         for unused in disk.change_log.keep_only(if written.is_ok() { generation } else { generation - 1 }) {
-            disk.remove_if_exists(&unused)?;
+            disk.layout().remove_if_exists(&unused)?;
         }
         written
     }

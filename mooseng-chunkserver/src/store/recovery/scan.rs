@@ -34,7 +34,7 @@ struct StagedFiles {
 pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCopy>> {
     let catalogue = Catalogue::read(disk);
     finish_publishing(disk)?;
-    let incoming = disk.list_incoming()?;
+    let incoming = disk.layout().list_incoming()?;
     let deleted: Vec<ReplicaId> = incoming.iter().filter_map(|path| deleted_copy(path)).collect();
     let is_needed = |path: &PathBuf| {
         catalogue.needs(disk, path) || disk.create_log.is_log_file(path) || deleted_copy(path).is_some()
@@ -42,9 +42,9 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
     for leftover in incoming.iter().filter(|leftover| !is_needed(leftover)) {
         disk.disk.remove(leftover)?;
     }
-    disk.sync_incoming()?;
+    disk.layout().sync_incoming()?;
     disk.recreate_logged_copies()?;
-    disk.measure()?;
+    disk.space().measure()?;
     let mut found = Vec::new();
     let all: Vec<u8> = (0..=255).collect();
     for (low, names) in all.iter().zip(parallel_map(&all, DIRECTORIES_PER_READER, |low| names_in(disk, *low)))
@@ -66,7 +66,7 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
                 // A deletion was interrupted, or an unpacking or a fetch whose record is still valid.
                 _ if deleted.contains(&replica) || packed_version(disk, replica).is_some() => {
                     remove_incomplete(disk, replica)?;
-                    disk.disk.sync_dir(&disk.directory(replica))?;
+                    disk.disk.sync_dir(&disk.layout().directory(replica))?;
                 }
                 ((true, false), _) => discard_invalid(disk, replica, "the sidecar is missing")?,
                 _ => discard_invalid(disk, replica, "the data file is missing")?,
@@ -82,7 +82,7 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
         }
     }
     for replica in &deleted {
-        disk.disk.remove(&disk.deletion_path(*replica))?;
+        disk.disk.remove(&disk.layout().deletion_path(*replica))?;
     }
     resolve_pairs(disk, &mut found)?;
     found.sort_unstable_by_key(|copy| copy.replica);
@@ -161,8 +161,8 @@ fn finish_publishing(disk: &ChunkDisk) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         };
-        let data = disk.data_path(fetched.replica);
-        let meta = disk.meta_path(fetched.replica);
+        let data = disk.layout().data_path(fetched.replica);
+        let meta = disk.layout().meta_path(fetched.replica);
         if length(&meta)?.is_some() || packed_version(disk, fetched.replica) >= Some(header.version) {
             continue;
         }
@@ -174,7 +174,7 @@ fn finish_publishing(disk: &ChunkDisk) -> io::Result<()> {
             _ => continue,
         }
         disk.disk.rename(&fetched.meta, &meta)?;
-        disk.disk.sync_dir(&disk.directory(fetched.replica))?;
+        disk.disk.sync_dir(&disk.layout().directory(fetched.replica))?;
         disk.damaged().unmark(fetched.replica);
         tracing::info!(copy = %fetched.replica, disk = %disk.root().display(), "finished publishing a fetched copy");
     }
@@ -186,15 +186,15 @@ fn incoming_sidecars(disk: &ChunkDisk) -> io::Result<Vec<StagedFiles>> {
     let fetched = |meta: &PathBuf| {
         let (replica, rest) = Stem::split(meta.file_name()?.to_str()?)?;
         let number = rest.strip_suffix(META)?.strip_suffix('.')?.parse().ok()?;
-        let data = disk.incoming_path(replica, number, DATA);
+        let data = disk.layout().incoming_path(replica, number, DATA);
         Some(StagedFiles { replica, data, meta: meta.clone() })
     };
-    Ok(disk.list_incoming()?.iter().filter_map(fetched).collect())
+    Ok(disk.layout().list_incoming()?.iter().filter_map(fetched).collect())
 }
 
 /// Returns the header of a copy, or why it is invalid.
 fn load_header(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<Result<Header, String>> {
-    let file = disk.disk.open(&disk.meta_path(replica), OpenMode::Read)?;
+    let file = disk.disk.open(&disk.layout().meta_path(replica), OpenMode::Read)?;
     disk.read_header(replica, &*file)
 }
 
@@ -207,10 +207,10 @@ fn never_written(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<bool> {
         opened => opened.map(Some),
     };
     let mut sector = [0; HEADER_SIZE];
-    if let Some(meta) = open(&disk.meta_path(replica))? {
+    if let Some(meta) = open(&disk.layout().meta_path(replica))? {
         meta.read_at(&mut sector, 0)?;
     }
-    let is_empty = match open(&disk.data_path(replica))? {
+    let is_empty = match open(&disk.layout().data_path(replica))? {
         Some(data) => data.is_empty()?,
         None => true,
     };
@@ -219,8 +219,8 @@ fn never_written(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<bool> {
 
 fn remove_incomplete(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<()> {
     tracing::info!(copy = %replica, disk = %disk.root().display(), "removing an incomplete copy");
-    disk.remove_if_exists(&disk.meta_path(replica))?;
-    disk.remove_if_exists(&disk.data_path(replica))
+    disk.layout().remove_if_exists(&disk.layout().meta_path(replica))?;
+    disk.layout().remove_if_exists(&disk.layout().data_path(replica))
 }
 
 /// Parses a file name in directory `low`. Returns its copy, and whether it is the data file rather than the sidecar.

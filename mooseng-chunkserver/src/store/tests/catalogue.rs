@@ -132,7 +132,7 @@ fn change(store: &Store, case: u8, chunk: usize, at: u32) {
             store.remove_if_gone(&place);
         }
         (5, Some(chunk)) => chunk.delete().unwrap(),
-        (6, Some(chunk)) => drop(chunk.quarantine(version(at), u64::MAX)),
+        (6, Some(chunk)) => drop(chunk.quarantine_handler().quarantine(version(at), u64::MAX)),
         (7, _) => {
             let kept = store
                 .in_quarantine(None, usize::MAX)

@@ -36,7 +36,7 @@ fn in_place_read_needs_full_verified_blocks() {
     let (store, _) = open(&disk, dir.path());
     let (chunk, mut bytes) = (store.find_or_place(id(9)).unwrap(), pattern(150_000, 3));
     put(&chunk, &token(id(9), 1, 1, true), 0, &bytes).unwrap();
-    let path = store.disks()[0].data_path(id(9));
+    let path = store.disks()[0].layout().data_path(id(9));
     let read = |blocks| {
         // Load the file into the page cache.
         std::fs::read(&path).unwrap();
@@ -82,7 +82,7 @@ fn full_disk_refuses_write_and_keeps_data() {
     check_content(&chunk, &bytes);
     put(&chunk, &token, 10, &[9; 100]).unwrap();
     assert_eq!(get(&chunk, 9, 3).unwrap(), [bytes[9], 9, 9]);
-    store.disks()[0].consume_space(u64::MAX);
+    store.disks()[0].space().consume_space(u64::MAX);
     let other = store.find_or_place(id(2));
     assert!(matches!(other, Err(StoreError::NoSpace { .. })), "{other:?}");
 }
@@ -189,7 +189,7 @@ fn punch_frees_space_and_keeps_checksums_right() {
     assert!(matches!(punch(1, 0, 10), Err(StoreError::Fenced { .. })));
     assert!(matches!(punch(2, 64 << 20, 1), Err(StoreError::Invalid { .. })));
     chunk.clean_if_idle(Duration::from_secs(200), Duration::ZERO).unwrap();
-    assert!(std::fs::metadata(store.disks()[0].data_path(id(9))).unwrap().blocks() * 512 < 300_000);
+    assert!(std::fs::metadata(store.disks()[0].layout().data_path(id(9))).unwrap().blocks() * 512 < 300_000);
     drop((chunk, store));
     let (store, _) = open(&disk, dir.path());
     check_content(&store.find(id(9)).unwrap(), &model);

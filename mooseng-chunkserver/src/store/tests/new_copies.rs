@@ -154,7 +154,7 @@ fn deleted_or_quarantined_copy_is_not_recreated() {
         put(&store.find_or_place(id(raw)).unwrap(), &token(id(raw), 1, 1, true), 0, b"x").unwrap();
     }
     store.find(id(1)).unwrap().delete().unwrap();
-    store.find(id(2)).unwrap().quarantine(super::version(1), 1 << 40).unwrap();
+    store.find(id(2)).unwrap().quarantine_handler().quarantine(super::version(1), 1 << 40).unwrap();
     // Logging the next creation makes the earlier erasures durable.
     put(&store.find_or_place(id(4)).unwrap(), &token(id(4), 1, 1, true), 0, b"x").unwrap();
     drop(store);

@@ -285,11 +285,11 @@ fn packed_write_leaves_the_reserve_and_unpacking_half_of_it() {
     let disk = &store.disks()[0];
     let refused = (1..).find(|raw| write(&store, [*raw], 100_000).inspect(|()| disk.probe()).is_err());
     assert!(store.find(id(refused.unwrap())).is_none());
-    assert!((1 << 20..1_200_000).contains(&disk.space().1), "{:?}", disk.space());
+    assert!((1 << 20..1_200_000).contains(&disk.space().free_bytes()), "{:?}", disk.space().free_bytes());
     let overwrite = |raw| put(&store.find(id(raw)).unwrap(), &token(id(raw), 1, 2, false), 0, b"x");
     let refused = (1..).find(|raw| overwrite(*raw).is_err()).unwrap();
     disk.probe();
-    assert!(refused > 3 && disk.space().1 > 500_000, "{refused} {:?}", disk.space());
+    assert!(refused > 3 && disk.space().free_bytes() > 500_000, "{refused} {:?}", disk.space().free_bytes());
     assert!(read(&store, refused).unwrap() == content(refused, 100_000));
 }
 
@@ -327,7 +327,7 @@ fn full_disk_keeps_copies_readable_and_deletable() {
         assert!(names(&*disk, "incoming").iter().all(|name| !name.contains("unpacked")));
         fill(&memory, &store);
     }
-    store.find(id(2)).unwrap().quarantine(version(1), 1000).unwrap();
+    store.find(id(2)).unwrap().quarantine_handler().quarantine(version(1), 1000).unwrap();
     delete_all(&store, &events, &[id(3)]);
     assert!(!store.disks()[0].failed());
     memory.power_cut(|| false);

@@ -55,7 +55,11 @@ impl Gated {
     }
 
     fn file_length(&self) -> u64 {
-        self.memory.open(&self.store.disks()[0].data_path(id(1)), OpenMode::Read).unwrap().len().unwrap()
+        self.memory
+            .open(&self.store.disks()[0].layout().data_path(id(1)), OpenMode::Read)
+            .unwrap()
+            .len()
+            .unwrap()
     }
 
     /// Restarts the server after a kill, and checks that the copy is intact and has this content.

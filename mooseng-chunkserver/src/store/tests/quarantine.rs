@@ -243,7 +243,7 @@ fn power_cut_during_purge_leaves_only_complete_copies() {
                 quarantine(&store, &events, id(chunk), 3);
             }
             failing_disk.remaining.store(steps, Ordering::Relaxed);
-            store.disks()[0].purge_quarantine(UNTIL);
+            store.disks()[0].space().purge_quarantine(UNTIL);
             drop(store);
             memory.power_cut(|| survives);
             let disk: Arc<dyn Disk> = Arc::new(memory);
@@ -265,10 +265,10 @@ fn purge_is_rate_limited_and_takes_only_expired_copies() {
         quarantine(&store, &events, id(chunk), 1);
     }
     let disk = &store.disks()[0];
-    disk.purge_quarantine(UNTIL - 1);
+    disk.space().purge_quarantine(UNTIL - 1);
     assert_eq!(disk.quarantine().totals(), (40, 40));
     let remaining = [0, 1, 2, 3].map(|_| {
-        disk.purge_quarantine(u64::MAX);
+        disk.space().purge_quarantine(u64::MAX);
         disk.quarantine().totals().1
     });
     assert_eq!(remaining, [24, 8, 0, 0]);
@@ -284,7 +284,7 @@ fn write_purges_quarantine_instead_of_failing() {
     }
     let chunk_disk = &store.disks()[0];
     chunk_disk.probe();
-    chunk_disk.purge_quarantine(0);
+    chunk_disk.space().purge_quarantine(0);
     assert_eq!(chunk_disk.quarantine().totals().1, 8, "free space suffices, so nothing is purged");
     let chunk = store.find_or_place(id(100)).unwrap();
     let create = token(id(100), 1, 1, true);
@@ -292,7 +292,7 @@ fn write_purges_quarantine_instead_of_failing() {
     put(&chunk, &create, 0, &big).unwrap();
     let remaining: Vec<_> = list_quarantined(&store).iter().map(|(replica, ..)| *replica).collect();
     assert_eq!(remaining, [4, 5, 6, 7].map(id), "the earliest to expire were purged");
-    chunk_disk.consume_space(u64::MAX);
+    chunk_disk.space().consume_space(u64::MAX);
     let next = store.find_or_place(id(101)).unwrap();
     put(&next, &token(id(101), 1, 1, true), 0, &big[..3 << 20]).unwrap();
     assert_eq!(chunk_disk.quarantine().totals(), (0, 0));
@@ -315,11 +315,12 @@ fn low_space_purges_earliest_expiry_first() {
     }
     let disk = &store.disks()[0];
     disk.probe();
-    let (total, free) = disk.space();
+    let total = disk.space().total_bytes();
+    let free = disk.space().free_bytes();
     memory.set_capacity(total - free + 300_000);
     disk.probe();
-    assert!(disk.free_space() > 0);
-    disk.purge_quarantine(0);
+    assert!(disk.space().free_space() > 0);
+    disk.space().purge_quarantine(0);
     assert_eq!(disk.quarantine().totals().1, 4);
 }
 
@@ -445,7 +446,7 @@ fn foreign_files_in_quarantine_are_ignored() {
     }
     let (store, events) = open(&disk, Path::new(ROOT));
     assert_eq!(list_quarantined(&store), [(id(1), 1, 1)]);
-    store.disks()[0].purge_quarantine(u64::MAX);
+    store.disks()[0].space().purge_quarantine(u64::MAX);
     assert_eq!(files(&*disk, "quarantine").len(), names.len());
     // Two copies with the same name get expiry times one second apart.
     for _ in 0..2 {

@@ -181,7 +181,7 @@ fn empty_write_after_a_hole_extends_the_shard() {
     assert!(get(&chunk, 0, end).unwrap() == expected);
 
     // An earlier release has left the file at its old length.
-    disk.open(&chunk.disk.data_path(shard(2)), OpenMode::Write).unwrap().set_len(4).unwrap();
+    disk.open(&chunk.disk.layout().data_path(shard(2)), OpenMode::Write).unwrap().set_len(4).unwrap();
     assert!(matches!(get(&chunk, 0, end), Err(StoreError::Broken { .. })));
     let salvaged = store.read_salvaged(&chunk, &request(0, 0, end), &BufferPool::new(1 << 20));
     assert!(verified(shard(2), salvaged.unwrap().unwrap()) == (0, expected));

@@ -109,16 +109,16 @@ fn disk_without_inodes_gets_no_new_copies_until_some_are_freed() {
     let disk = &store.disks()[0];
     exhausted.limit(Some(0), None);
     disk.probe();
-    assert_eq!(disk.shortage(), Some(Shortage::Inodes));
-    assert_eq!(disk.space_for_new_copies(), 0);
+    assert_eq!(disk.space().shortage(), Some(Shortage::Inodes));
+    assert_eq!(disk.space().space_for_new_copies(), 0);
     for raw in 1..=20 {
         assert_eq!(store.disk_index(&create(&store, raw).unwrap()), 1);
     }
 
     exhausted.limit(Some(256 + 6), None);
     disk.probe();
-    assert_eq!(disk.shortage(), None);
-    assert_eq!(disk.space_for_new_copies(), 3 * CHUNK_SIZE);
+    assert_eq!(disk.space().shortage(), None);
+    assert_eq!(disk.space().space_for_new_copies(), 3 * CHUNK_SIZE);
 }
 
 #[test]
@@ -132,15 +132,15 @@ fn refusal_counts_as_full_until_a_trial_passes() {
             assert!(matches!(create(&store, 1), Err(StoreError::NoSpace { .. })));
             for _ in 0..3 {
                 disk.probe();
-                assert_eq!(disk.shortage(), Some(Shortage::Refused));
-                assert_eq!(disk.space_for_new_copies(), 0);
+                assert_eq!(disk.space().shortage(), Some(Shortage::Refused));
+                assert_eq!(disk.space().space_for_new_copies(), 0);
             }
 
             limited.limit(free_inodes, None);
             disk.probe();
-            assert_eq!(disk.shortage(), None);
+            assert_eq!(disk.space().shortage(), None);
             create(&store, 1).unwrap();
-            let staged = disk.list_incoming().unwrap();
+            let staged = disk.layout().list_incoming().unwrap();
             assert!(staged.iter().all(|path| !path.to_string_lossy().contains("trial")), "{staged:?}");
         }
     }
@@ -151,7 +151,7 @@ fn quarantine_gives_up_its_inodes_for_a_new_copy() {
     let limited = LimitedDisk::new();
     let store = start(&[&limited]);
     for raw in 1..=40 {
-        create(&store, raw).unwrap().quarantine(version(1), UNTIL).unwrap();
+        create(&store, raw).unwrap().quarantine_handler().quarantine(version(1), UNTIL).unwrap();
     }
     limited.limit(Some(256), None);
     store.disks()[0].probe();
@@ -191,7 +191,7 @@ fn damaged_copy_that_cannot_be_moved_aside_does_not_fail_the_disk() {
     let store = start(&[&limited]);
     let damaged = create(&store, 1).unwrap();
     let intact = create(&store, 2).unwrap();
-    let path = store.disks()[0].data_path(id(1));
+    let path = store.disks()[0].layout().data_path(id(1));
     limited.open(&path, OpenMode::Write).unwrap().write_all_at(b"x", 0).unwrap();
     limited.limit(None, Some(io::ErrorKind::StorageFull));
     assert!(matches!(get(&damaged, 0, 4), Err(StoreError::Broken { .. })));

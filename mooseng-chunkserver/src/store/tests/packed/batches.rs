@@ -103,7 +103,7 @@ fn quarantined_copies_share_their_syncs_and_are_restored_singly() {
 fn bundles_and_files_are_listed_and_purged_in_one_order() {
     let (_, disk, store, _) = memory(GIB);
     write(&store, 1..=8, LENGTH).unwrap();
-    store.find(id(4)).unwrap().quarantine(version(1), 200).unwrap();
+    store.find(id(4)).unwrap().quarantine_handler().quarantine(version(1), 200).unwrap();
     condemn(&store, [1, 5, 7], 300);
     condemn(&store, [2, 3, 6], 100);
     let page = store.in_quarantine(Some((id(3), version(1), 0)), 3);
@@ -112,7 +112,7 @@ fn bundles_and_files_are_listed_and_purged_in_one_order() {
     assert_eq!((quarantine.last_expiry(), quarantine.delete_expired(99, 16).unwrap()), (300, 0));
     assert_eq!((quarantine.delete_first(1).unwrap(), kept(&store)), (3, vec![1, 4, 5, 7]));
     assert_eq!((quarantine.delete_first(1).unwrap(), kept(&store)), (1, vec![1, 5, 7]));
-    store.disks()[0].purge_quarantine(300);
+    store.disks()[0].space().purge_quarantine(300);
     assert_eq!((quarantine.totals(), names(&*disk, "quarantine")), ((0, 0), vec![]));
 }
 
@@ -131,7 +131,7 @@ fn rot_in_a_bundle_is_never_restored_as_good_data() {
         let restored = store.restore(id(1), version(1)).and_then(|()| read(&store, 1));
         assert!(matches!(restored, Err(StoreError::Broken { .. })));
         let (store, _) = open(&disk, Path::new(ROOT));
-        store.disks()[0].purge_quarantine(100);
+        store.disks()[0].space().purge_quarantine(100);
         assert!(!store.disks()[0].failed() && names(&*disk, "quarantine").is_empty());
     }
 }

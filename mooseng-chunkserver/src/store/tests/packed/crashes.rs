@@ -84,7 +84,7 @@ fn overwrite_keeps_the_old_or_the_new_data() {
 
 #[test]
 fn quarantine_keeps_the_copy_in_use_or_restorable() {
-    let act = |store: &Store| store.find(id(2)).unwrap().quarantine(version(1), 1000);
+    let act = |store: &Store| store.find(id(2)).unwrap().quarantine_handler().quarantine(version(1), 1000);
     at_every_step(
         0,
         |_| (),
