@@ -57,7 +57,10 @@ impl Cluster {
     /// Returns the masters, bound to a cell. Its leader and its other members are tried first.
     pub fn masters(&self, cell: CellId) -> Masters {
         let mut masters = self.root.with_cell(cell);
-        let Some(info) = self.info(cell).filter(|_| self.are_several()) else { return masters };
+        if !self.are_several() {
+            return masters;
+        }
+        let Some(info) = self.info(cell) else { return masters };
         let leader = leading_report(info).map(|report| report.leader_address.as_str());
         let members = info.masters.iter().map(|member| member.address.as_str());
         masters.addresses.clear();
@@ -112,8 +115,9 @@ impl Cluster {
         let Some(junction) = self.junction_at(path) else {
             return (self.masters(CellId::ROOT), path.to_vec());
         };
-        let below = Some(&path[junction.path.len()..]).filter(|below| !below.is_empty());
-        (self.masters(self.serving(junction)), below.unwrap_or(b"/").to_vec())
+        let below = &path[junction.path.len()..];
+        let below: &[u8] = if below.is_empty() { b"/" } else { below };
+        (self.masters(self.serving(junction)), below.to_vec())
     }
 
     /// Returns the path of the directory with this inode number. Except for a cell's root, this takes a scan.

@@ -35,7 +35,8 @@ impl Credentials {
             .map_err(|error| Error::Credentials(with_causes(&error)))?;
         let own = node.identity();
         let role = own.as_ref().map_or(key_role, |own| own.subject.role);
-        let key = key.filter(|_| role == key_role && own.as_ref().is_none_or(|own| own.subject.export == 0));
+        let key_applies = role == key_role && own.as_ref().is_none_or(|own| own.subject.export == 0);
+        let key = if key_applies { key } else { None };
         let unusable = |problem: &str| Err(Error::Credentials(format!("{} {problem}", path.display())));
         match own {
             _ if !matches!(role, Role::Admin | Role::Client) => {

@@ -58,7 +58,7 @@ pub(crate) use mooseng_admin::{Masters, is_at_or_below};
 pub(crate) use mooseng_env::in_parallel;
 pub(crate) use mooseng_tree::mount::is_on_mount;
 pub(crate) use names::{File, find_names, moved_directories};
-pub(crate) use paths::{Namesake, from_root};
+pub(crate) use paths::{OnLocalPath, from_root};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use scans::call_scan;
 pub(crate) use status::{ClusterStatus, Master, Server, cluster_status, quick_status, replies};

@@ -51,7 +51,7 @@ pub(crate) fn search(paths: &[PathBuf]) -> Search {
     if let Some(config) = mooseng_client::default_config() {
         return Search::Ignored(format!("{} configures a cluster", output::path(&config)));
     }
-    if let Some(reason) = distrust(&data, rustix::process::geteuid().as_raw()) {
+    if let Some(reason) = reason_to_distrust(&data, rustix::process::geteuid().as_raw()) {
         return Search::Ignored(reason.into());
     }
     // The paths and inode numbers of another cluster's mount would select unrelated files in this cluster.
@@ -64,7 +64,7 @@ pub(crate) fn search(paths: &[PathBuf]) -> Search {
 }
 
 /// Returns why `user` must not trust a data directory. Its author chooses the masters that a command calls and mounts.
-fn distrust(data: &Path, user: u32) -> Option<&'static str> {
+fn reason_to_distrust(data: &Path, user: u32) -> Option<&'static str> {
     let layout_file = data.join(LAYOUT_FILE);
     // A symbolic link counts too, since its owner chooses where it leads.
     for found in [data.symlink_metadata(), data.metadata(), layout_file.metadata()] {
@@ -138,10 +138,10 @@ mod tests {
         let data = cluster();
         let owner = rustix::process::geteuid().as_raw();
         fs::set_permissions(data.path(), fs::Permissions::from_mode(0o775)).unwrap();
-        assert_eq!(distrust(data.path(), owner), None);
-        assert_eq!(distrust(data.path(), owner + 1), Some("it belongs to another user"));
+        assert_eq!(reason_to_distrust(data.path(), owner), None);
+        assert_eq!(reason_to_distrust(data.path(), owner + 1), Some("it belongs to another user"));
         fs::set_permissions(data.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        assert_eq!(distrust(data.path(), owner), Some("every user can change it"));
+        assert_eq!(reason_to_distrust(data.path(), owner), Some("every user can change it"));
     }
 
     #[test]

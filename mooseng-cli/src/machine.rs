@@ -11,6 +11,7 @@ pub(crate) mod edit;
 pub(crate) mod files;
 pub(crate) mod gateway;
 pub(crate) mod location;
+pub(crate) mod master_list;
 pub(crate) mod service;
 pub(crate) mod setup;
 
@@ -24,6 +25,8 @@ use mooseng_protocol::principal::Role;
 use mooseng_types::address::{MASTER_PORT, parse_list};
 use serde::Deserialize;
 
+/// The name of the S3 gateway's daemon, its unit and its files.
+pub(crate) const GATEWAY: &str = "s3";
 /// Names a directory that stands for `/` in all paths of an installed node.
 const ROOT_VARIABLE: &str = "MOOSENG_ROOT";
 /// The name of the identity file in a daemon's data directory.
@@ -119,7 +122,8 @@ impl Machine {
     /// The identity file that a role's configuration names, or else the default.
     pub(crate) fn configured_certificate(&self, role: Role) -> anyhow::Result<PathBuf> {
         let config = self.configured(role)?.unwrap_or_default();
-        let in_data = config.data.filter(|_| role != Role::Client).map(|data| data.join(NODE_CERTIFICATE));
+        let in_data =
+            if role == Role::Client { None } else { config.data.map(|data| data.join(NODE_CERTIFICATE)) };
         Ok(config.certificate_file.or(in_data).unwrap_or_else(|| self.certificate(role)))
     }
 

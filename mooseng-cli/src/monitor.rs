@@ -182,7 +182,7 @@ impl Shared {
     }
 
     /// The rest of the interval. A slow cluster still gets a pause.
-    fn rest(&self, took: Duration) -> Duration {
+    fn pause_after(&self, took: Duration) -> Duration {
         self.interval.saturating_sub(took).max(self.interval / 4)
     }
 
@@ -195,7 +195,7 @@ impl Shared {
             }
             self.state.lock().record_status(status, self.clock.monotonic());
         };
-        self.repeat(|state| self.is_active(state).then_some(()), step, |took| self.rest(took));
+        self.repeat(|state| self.is_active(state).then_some(()), step, |took| self.pause_after(took));
     }
 
     fn watch_servers(&self) {
@@ -207,8 +207,9 @@ impl Shared {
             state.record_reports(reports);
             self.sample(&mut state);
         };
-        let status = |state: &State| state.sources.status().filter(|_| self.is_active(state)).cloned();
-        self.repeat(status, step, |took| self.rest(took));
+        let status =
+            |state: &State| if self.is_active(state) { state.sources.status().cloned() } else { None };
+        self.repeat(status, step, |took| self.pause_after(took));
     }
 
     fn watch_files(&self) {
@@ -224,7 +225,7 @@ impl Shared {
             Err(error) => tracing::debug!(%error, "failed to look up the files at risk"),
         };
         let is_wanted = |state: &State| self.is_visited(state) && state.has_files_at_risk();
-        let status = |state: &State| state.sources.status().filter(|_| is_wanted(state)).cloned();
+        let status = |state: &State| if is_wanted(state) { state.sources.status().cloned() } else { None };
         self.repeat(status, step, |took| (took * FILES_PAUSE_FACTOR).max(FILES_PAUSE_MIN));
     }
 

@@ -121,9 +121,9 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let mut incomplete = None;
     let findings = wait(&findings, deadline, &mut incomplete).unwrap_or_default();
     let map = wait(&map, deadline, &mut incomplete);
+    let chunks = chunks.and_then(|pending| wait(&pending, deadline, &mut incomplete));
     // Without the map, the root cell's chunks may be only a part.
-    let chunks =
-        chunks.and_then(|pending| wait(&pending, deadline, &mut incomplete)).filter(|_| map.is_some());
+    let chunks = if map.is_some() { chunks } else { None };
     let map = map.unwrap_or_default();
     let repair_left_s = chunks.as_ref().and_then(|root| repair::seconds_left(root, &map));
     let mut chunks = chunks.map(pb::ChunkHealthReply::from);
@@ -137,7 +137,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let regions = regions.and_then(|pending| wait(&pending, deadline, &mut incomplete));
     let regions = regions.filter(|status: &RegionStatus| !status.regions.is_empty());
     let verdict = verdict(&cluster, chunks.as_ref(), regions.as_ref());
-    let (mut safety, mut summary) = cells::judge(&cells, is_led, verdict);
+    let (mut safety, mut summary) = cells::assess_safety(&cells, is_led, verdict);
     if safety == Safety::Safe
         && let Some(finding) = findings.iter().find(|finding| finding.id == "DATA_ON_ONE_HOST")
     {
@@ -181,7 +181,7 @@ fn verdict(
         (_, None) => (Safety::Unknown, "the leader has not reported on the chunks".into()),
         (_, Some(chunks)) => {
             let lost_region = regions.and_then(|regions| regions.degraded.as_deref());
-            judge(
+            assess_safety(
                 chunks,
                 cluster.reply.chunks,
                 cluster.voters.saturating_sub(cluster.voters_reachable),
@@ -213,7 +213,12 @@ fn wait<T>(
 }
 
 /// Says how safe the data of a cluster with a leader is, and why. Of the `total` chunks, the newest are not counted yet.
-fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option<&str>) -> (Safety, String) {
+fn assess_safety(
+    chunks: &ChunkHealth,
+    total: u64,
+    voters_down: u64,
+    lost_region: Option<&str>,
+) -> (Safety, String) {
     let with_goal = |is_meant: fn(u32) -> bool| -> u64 {
         chunks.matrix.iter().filter(|count| is_meant(count.wanted)).map(|count| count.chunks).sum()
     };
@@ -303,10 +308,10 @@ mod tests {
 
     #[test]
     fn worst_known_fact_decides() {
-        let judge = |names: &[&'static str], complete, voters_down, region| {
+        let assess_safety = |names: &[&'static str], complete, voters_down, region| {
             let conditions = names.iter().map(|&condition| ConditionCount { condition, chunks: 1 }).collect();
             let matrix = vec![ChunkCount { wanted: 2, live: 2, chunks: 5 }];
-            judge(
+            assess_safety(
                 &ChunkHealth { conditions, matrix, complete, ..ChunkHealth::default() },
                 5,
                 voters_down,
@@ -314,12 +319,12 @@ mod tests {
             )
             .0
         };
-        assert_eq!(judge(&["overgoal", "misplaced"], true, 0, None), Safety::Safe);
-        assert_eq!(judge(&[], false, 0, None), Safety::Unknown);
-        assert_eq!(judge(&[], true, 1, None), Safety::Degraded);
-        assert_eq!(judge(&[], true, 0, Some("east")), Safety::Degraded);
-        assert_eq!(judge(&["in-doubt"], true, 0, None), Safety::Degraded);
-        assert_eq!(judge(&["undergoal", "endangered"], true, 1, None), Safety::AtRisk);
-        assert_eq!(judge(&["endangered", "missing"], false, 0, None), Safety::Unavailable);
+        assert_eq!(assess_safety(&["overgoal", "misplaced"], true, 0, None), Safety::Safe);
+        assert_eq!(assess_safety(&[], false, 0, None), Safety::Unknown);
+        assert_eq!(assess_safety(&[], true, 1, None), Safety::Degraded);
+        assert_eq!(assess_safety(&[], true, 0, Some("east")), Safety::Degraded);
+        assert_eq!(assess_safety(&["in-doubt"], true, 0, None), Safety::Degraded);
+        assert_eq!(assess_safety(&["undergoal", "endangered"], true, 1, None), Safety::AtRisk);
+        assert_eq!(assess_safety(&["endangered", "missing"], false, 0, None), Safety::Unavailable);
     }
 }

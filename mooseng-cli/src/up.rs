@@ -158,8 +158,13 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     links.iter().for_each(Links::restore_all);
     let stopped = daemons.stop();
     // A mount that died or was killed leaves a dead mount point.
-    let cleared = mounts.iter().map(|mount| system::clear_dead_mount(&mount.point)).fold(Ok(()), Result::and);
-    done.and(stopped).and(cleared).map(|()| ExitCode::SUCCESS)
+    let cleared: Vec<_> = mounts.iter().map(|mount| system::clear_dead_mount(&mount.point)).collect();
+    done?;
+    stopped?;
+    for result in cleared {
+        result?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Authenticates with the admin key, or with `--cert-file`, which a cluster needs once that key is revoked.
@@ -314,7 +319,9 @@ impl Startup<'_> {
         if !self.wait(|| Ok(layout.regions.as_ref().and_then(register)))? {
             return Ok(false);
         }
-        if let Some(regions) = layout.regions.as_ref().filter(|_| is_new.get()) {
+        if let Some(regions) = &layout.regions
+            && is_new.get()
+        {
             if !self.wait(|| Ok(regions::missing_protection(masters)))? {
                 return Ok(false);
             }

@@ -69,7 +69,7 @@ pub(crate) fn run(target: &Target, args: &WebArgs) -> anyhow::Result<ExitCode> {
             (Access::Token(token), link)
         }
     };
-    let data = target.data.as_deref().filter(|_| target.master.is_empty());
+    let data = if target.master.is_empty() { target.data.as_deref() } else { None };
     let _server = serve(listener, masters, data, access, Schedule::Always)?;
     format!("web view at {announcement}").lines().for_each(output::line);
     if !is_loopback {

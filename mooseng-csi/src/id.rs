@@ -65,7 +65,7 @@ impl Id {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (label, tag) = text.split_once('.')?;
         let id = Self { label: Label::parse(label)?, tag: u64::from_str_radix(tag, 16).ok()? };
-        Some(id).filter(|id| id.to_string() == text)
+        (id.to_string() == text).then_some(id)
     }
 
     /// Returns a volume's directory, which has its data and its snapshots.

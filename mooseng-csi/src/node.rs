@@ -29,8 +29,11 @@ impl Node {
 }
 
 fn target(text: String) -> Result<PathBuf, Status> {
-    let path = Some(PathBuf::from(text)).filter(|path| path.is_absolute() && path.file_name().is_some());
-    path.ok_or_else(|| Status::invalid_argument("the target is missing, or no absolute path"))
+    let path = PathBuf::from(text);
+    if !path.is_absolute() || path.file_name().is_none() {
+        return Err(Status::invalid_argument("the target is missing, or no absolute path"));
+    }
+    Ok(path)
 }
 
 #[tonic::async_trait]

@@ -46,7 +46,8 @@ pub(crate) fn get(
             .flat_map(|list| list.as_str().split(','))
             .any(|word| word.trim() == name)
     };
-    let checksum = object.label.checksum.clone().filter(|_| wants("Checksum")).map(|stored| {
+    let wanted_checksum = if wants("Checksum") { object.label.checksum.clone() } else { None };
+    let checksum = wanted_checksum.map(|stored| {
         let mut shown = dto::Checksum {
             checksum_type: Some(dto::ChecksumType::from_static(stored.kind())),
             ..Default::default()
@@ -54,12 +55,13 @@ pub(crate) fn get(
         stored.fill(fields!(shown));
         shown
     });
+    let parts = parts(&object, &input)?;
     Ok(dto::GetObjectAttributesOutput {
         checksum,
         e_tag: wants("ETag").then(|| object.etag()),
         last_modified: Some(object.modified().into()),
-        object_parts: parts(&object, &input)?.filter(|_| wants("ObjectParts")),
-        object_size: object.length().try_into().ok().filter(|_| wants("ObjectSize")),
+        object_parts: if wants("ObjectParts") { parts } else { None },
+        object_size: if wants("ObjectSize") { object.length().try_into().ok() } else { None },
         storage_class: wants("StorageClass").then(|| dto::StorageClass::from_static("STANDARD")),
         ..Default::default()
     })

@@ -173,7 +173,9 @@ impl Decoder {
             signed += &format!("{name}:{value}\n");
             trailers.insert(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| malformed())?);
         }
-        if let Some(mut chain) = chain.filter(|_| !trailers.is_empty()) {
+        if let Some(mut chain) = chain
+            && !trailers.is_empty()
+        {
             chain.verify_trailers(signed.as_bytes(), signature)?;
         }
         Ok(trailers)

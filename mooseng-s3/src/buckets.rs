@@ -111,7 +111,7 @@ pub(crate) fn delete(call: &mut Call, input: dto::DeleteBucketInput) -> Result<d
         // A bucket that has objects must keep its uploads.
         sweep(&bucket, 0, false)?;
         Upload::each(&bucket, |upload| upload.discard())?;
-        crate::uploads::tidy(&bucket);
+        crate::uploads::remove_empty_staging(&bucket);
         sweep(&bucket, 0, true)?;
         require!(remove()?, BucketNotEmpty, "The bucket has new objects, or another user's uploads.");
     }

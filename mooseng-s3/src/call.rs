@@ -133,14 +133,14 @@ pub(crate) struct Call {
     pub(crate) trailers: Trailers,
     pub(crate) reply: HeaderMap,
     pub(crate) turn: Arc<OwnedSemaphorePermit>,
-    client: Weak<Waiting>,
+    client: Weak<CancelOnDrop>,
 }
 
 /// Lasts while the client waits. Its end frees the thread, which an unreachable cell would otherwise keep.
 #[derive(Default)]
-pub(crate) struct Waiting(pub(crate) Cancellation);
+pub(crate) struct CancelOnDrop(pub(crate) Cancellation);
 
-impl Drop for Waiting {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.cancel();
     }
@@ -186,7 +186,7 @@ impl Shared {
         require!(method.is_safe() || !key.export.read_only, AccessDenied, "The key's export is read-only.");
         let turn = Arc::clone(&self.turns).try_acquire_owned().map_err(|_| s3_error!(SlowDown))?.into();
         let shared = Arc::clone(self);
-        let waiting = Arc::new(Waiting::default());
+        let waiting = Arc::new(CancelOnDrop::default());
         let begun = Instant::now();
         let client = Arc::downgrade(&waiting);
         let cancellation = waiting.0.clone();
@@ -202,7 +202,7 @@ impl Shared {
         let result = tokio::task::spawn_blocking(move || cancellation.run(work))
             .await
             .map_err(|_| s3_error!(InternalError))?;
-        self.metrics.ran(name, begun.elapsed());
+        self.metrics.record_duration(name, begun.elapsed());
         Ok(result?)
     }
 }

@@ -35,7 +35,8 @@ pub(crate) fn digest(
     let mut length = 0;
     let mut hasher = label.checksum.as_ref().map(Checksum::hasher).unwrap_or_default();
     for piece in pieces {
-        let piece = call.check_awaited().and(piece)?;
+        call.check_awaited()?;
+        let piece = piece?;
         md5.update(&piece);
         hasher.update(&piece);
         to.write_all(&piece)?;
@@ -167,7 +168,7 @@ pub(crate) fn splice(call: &Call, from: &File, mut rest: Range<u64>, to: &File, 
 
 /// Checks the request's conditions. If it has any, returns what has the name.
 pub(crate) fn expectation(call: &Call, place: &Place<'_>) -> Result<Option<Option<Object>>> {
-    let old = conditions::guard_write(call).then(|| place.occupant()).transpose()?;
+    let old = conditions::guard_write(call).then(|| place.entry_at_name()).transpose()?;
     conditions::check_write(
         call,
         old.iter().flatten().find(|object| !object.stat.is_dir() || object.suits(place.has_slash)),

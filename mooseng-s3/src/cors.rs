@@ -4,14 +4,14 @@ mod rules;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use hyper::header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use s3s::{Body, HttpResponse, S3Result, dto, s3_error};
 
-use self::rules::Wish;
+use self::rules::CorsRequest;
 use crate::call::{Call, Shared};
 use crate::error::{Result, custom};
 use crate::hosts::Target;
@@ -61,24 +61,35 @@ async fn candidates(shared: &Shared, head: &Parts, signer: Option<&Arc<Key>>) ->
     by_export.into_values().collect()
 }
 
+/// Returns the rules of the bucket of this name in a key's export. A failure counts as no rules, and so allows nothing:
+/// the bucket may well be in the export of another key.
+fn stored_rules(key: &Key, bucket: &str, deadline: Instant) -> Option<Vec<dto::CORSRule>> {
+    // The export may have been removed.
+    let export = key.fs.unpaced().with_deadline(deadline).with_export(&key.export, 0, 0).ok()?;
+    // It may have no such bucket.
+    let bucket = crate::tree::as_root(&export).with_root(bucket).ok()?;
+    match bucket.xattr("/", XATTR) {
+        Ok(Some(document)) => parse(&document),
+        // The bucket has no rules, or the masters have not answered in time.
+        Ok(None) | Err(_) => None,
+    }
+}
+
 /// Returns the headers of the first rule that allows a request.
 async fn decide(
     shared: &Shared,
     keys: Vec<Arc<Key>>,
     bucket: String,
-    wish: Wish,
+    request: CorsRequest,
 ) -> S3Result<Option<HeaderMap>> {
     let turn = Arc::clone(&shared.turns).try_acquire_owned().map_err(|_| s3_error!(SlowDown))?;
-    let deadline = std::time::Instant::now() + WAIT_MAX;
+    let deadline = Instant::now() + WAIT_MAX;
     let find = move || {
         let _turn = turn;
-        let of_export = |key: &Arc<Key>| {
-            let top = key.fs.unpaced().with_deadline(deadline).with_export(&key.export, 0, 0).ok()?;
-            wish.granted_by(&parse(
-                &crate::tree::as_root(&top).with_root(&bucket).ok()?.xattr("/", XATTR).ok()??,
-            )?)
-        };
-        keys.iter().filter(|_| s3s::path::check_bucket_name(&bucket)).find_map(of_export)
+        if !s3s::path::check_bucket_name(&bucket) {
+            return None;
+        }
+        keys.iter().find_map(|key| request.granted_by(&stored_rules(key, &bucket, deadline)?))
     };
     tokio::task::spawn_blocking(find).await.map_err(|_| s3_error!(InternalError))
 }
@@ -91,9 +102,13 @@ pub(crate) async fn preflight(shared: &Shared, head: &Parts, target: &Target) ->
     let asked = text(head, ORIGIN).zip(text(head, ACCESS_CONTROL_REQUEST_METHOD));
     let (origin, method) =
         asked.ok_or_else(|| s3_error!(InvalidRequest, "A preflight needs an origin and a method."))?;
-    let wish =
-        Wish { origin, method, headers: text(head, ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default() };
-    let granted = decide(shared, candidates(shared, head, None).await, target.bucket.clone(), wish).await?;
+    let request = CorsRequest {
+        origin,
+        method,
+        headers: text(head, ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default(),
+    };
+    let granted =
+        decide(shared, candidates(shared, head, None).await, target.bucket.clone(), request).await?;
     let refused = || {
         custom(
             "AccessForbidden",
@@ -113,12 +128,12 @@ pub(crate) async fn headers(
     target: &Target,
     signer: Option<&Arc<Key>>,
 ) -> HeaderMap {
-    let wish = Wish {
+    let request = CorsRequest {
         origin: text(head, ORIGIN).unwrap_or_default(),
         method: head.method.to_string(),
         headers: String::new(),
     };
-    decide(shared, candidates(shared, head, signer).await, target.bucket.clone(), wish)
+    decide(shared, candidates(shared, head, signer).await, target.bucket.clone(), request)
         .await
         .ok()
         .flatten()

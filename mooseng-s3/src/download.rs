@@ -10,7 +10,7 @@ use mooseng_client::FileSystem;
 use s3s::{Body, S3Error, S3ErrorCode, S3Result, dto, s3_error};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::call::{Call, Shared, Waiting};
+use crate::call::{Call, CancelOnDrop, Shared};
 use crate::error::{Error, Result, custom, require};
 use crate::label::{self, Object};
 use crate::read::{Opened, PIECE_SIZE};
@@ -26,11 +26,10 @@ const TRIES: u32 = 8;
 /// Opens an object. A client that downloads a growing file in ranges gets them under the ETag with which it began.
 fn open(call: &Call, bucket: &str, key: &str) -> Result<Opened> {
     let mut opened = Opened::of(call, bucket, key)?;
-    let tag = call
-        .header("if-match")
-        .filter(|_| call.header("range").is_some())
-        .map(|tag| tag.trim().trim_matches('"'));
-    if let Some((tag, version)) = tag.and_then(|tag| Some((tag, opened.object.version_in(tag)?)))
+    let tag = call.header("if-match").map(|tag| tag.trim().trim_matches('"'));
+    if let Some(tag) = tag
+        && call.header("range").is_some()
+        && let Some(version) = opened.object.version_in(tag)
         && opened.has_only_grown(version)?
     {
         opened.object.label.etag = tag.into();
@@ -63,11 +62,12 @@ fn part_range(call: &mut Call, object: &Object, number: i32) -> Result<Range<u64
 fn selection(call: &mut Call, object: &Object, part: Option<i32>) -> Result<Option<Range<u64>>> {
     let range = match part {
         Some(number) => Some(part_range(call, object, number)?),
-        None => {
-            let range =
-                call.header("range").and_then(parse_range).filter(|_| conditions::allows_range(call, object));
-            range.map(|range| range.check(object.length())).transpose().map_err(S3Error::from)?
-        }
+        None => match call.header("range").and_then(parse_range) {
+            Some(range) if conditions::allows_range(call, object) => {
+                Some(range.check(object.length()).map_err(S3Error::from)?)
+            }
+            _ => None,
+        },
     };
     Ok(range.filter(|range| !range.is_empty() || object.length() > 0))
 }
@@ -87,7 +87,9 @@ fn describe(call: &mut Call, object: &Object, part: Option<i32>) -> Result<Range
         (None, Some(checksum)) if call.header("x-amz-checksum-mode").is_some() => checksum.reply(call),
         (None, _) => {}
     }
-    if let Some(checksum) = object.label.checksum.as_ref().filter(|_| part.is_some()) {
+    if let Some(checksum) = &object.label.checksum
+        && part.is_some()
+    {
         call.reply("x-amz-checksum-type", checksum.kind().as_bytes());
     }
     let range = range.unwrap_or(0..object.length());
@@ -170,25 +172,25 @@ impl Download {
 
     /// Reads a piece only when the connection takes it, so that a stalled client holds no thread.
     fn into_stream(self) -> impl Stream<Item = S3Result<Bytes>> + Send + Sync {
-        let next = |mut download: Closing| async move {
+        let next = |mut download: CloseOnDrop| async move {
             if download.0.as_ref().is_none_or(|download| download.rest.is_empty()) {
                 return Ok(None);
             }
-            let waiting = Waiting::default();
+            let waiting = CancelOnDrop::default();
             let cancellation = waiting.0.clone();
             let read = move || (cancellation.run(|| download.0.as_mut().map(Download::next_piece)), download);
             let (piece, download) =
                 tokio::task::spawn_blocking(read).await.map_err(|_| s3_error!(InternalError))?;
             Ok(piece.transpose()?.map(|piece| (piece, download)))
         };
-        stream::try_unfold(Closing(Some(self)), next)
+        stream::try_unfold(CloseOnDrop(Some(self)), next)
     }
 }
 
 /// Closes the file on a thread that may block.
-struct Closing(Option<Download>);
+struct CloseOnDrop(Option<Download>);
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         let download = self.0.take();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {

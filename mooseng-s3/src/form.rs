@@ -29,10 +29,10 @@ const UNSIGNED_BYTES_MAX: usize = 512 << 10;
 
 /// Returns the boundary of a form.
 pub(crate) fn boundary(head: &Parts) -> Option<String> {
-    multer::parse_boundary(
-        head.headers.get(CONTENT_TYPE).filter(|_| head.method == Method::POST)?.to_str().ok()?,
-    )
-    .ok()
+    if head.method != Method::POST {
+        return None;
+    }
+    multer::parse_boundary(head.headers.get(CONTENT_TYPE)?.to_str().ok()?).ok()
 }
 
 fn malformed(error: multer::Error) -> S3Error {

@@ -48,7 +48,7 @@ impl Sdk {
 }
 
 /// What a body has yet to send.
-enum Rest {
+enum UnsentBody {
     Outcome(Answer),
     Break,
     Nothing,
@@ -59,36 +59,37 @@ pub(crate) async fn respond(mut answer: Answer, sdk: Sdk, progress: Arc<Progress
     if let Ok(response) = timeout(INTERVAL, &mut answer).await {
         return response;
     }
-    let rest = stream::try_unfold(Rest::Outcome(answer), move |rest| next(rest, sdk, Arc::clone(&progress)));
+    let rest =
+        stream::try_unfold(UnsentBody::Outcome(answer), move |rest| next(rest, sdk, Arc::clone(&progress)));
     let pieces = stream::iter([Ok(DECLARATION.into())]).chain(rest);
     let frames = pieces.map_ok(Frame::data).map_err(StdError::from);
     Ok(HttpResponse::new(Body::http_body_unsync(StreamBody::new(frames))))
 }
 
 /// Returns the next piece of the body, and what follows it.
-async fn next(rest: Rest, sdk: Sdk, progress: Arc<Progress>) -> S3Result<Option<(Bytes, Rest)>> {
+async fn next(rest: UnsentBody, sdk: Sdk, progress: Arc<Progress>) -> S3Result<Option<(Bytes, UnsentBody)>> {
     let mut answer = match rest {
-        Rest::Outcome(answer) => answer,
-        Rest::Break => {
+        UnsentBody::Outcome(answer) => answer,
+        UnsentBody::Break => {
             // The connection sends the error first: a proxy that speaks HTTP/1.0 cannot see the break.
             tokio::task::yield_now().await;
             return Err(s3_error!(InternalError));
         }
-        Rest::Nothing => return Ok(None),
+        UnsentBody::Nothing => return Ok(None),
     };
     let Ok(response) = timeout(INTERVAL, &mut answer).await else {
-        return Ok(Some((" ".into(), Rest::Outcome(answer))));
+        return Ok(Some((" ".into(), UnsentBody::Outcome(answer))));
     };
     let response = response.or_else(S3Error::to_http_response)?;
     progress.late_status.set(response.status()).ok();
     let document = xml::completed(&response.body().bytes().unwrap_or_default(), &progress.id);
     let document = document.trim_start_matches(DECLARATION).to_owned();
     if response.status().is_success() || sdk == Sdk::Botocore {
-        return Ok(Some((document.into(), Rest::Nothing)));
+        return Ok(Some((document.into(), UnsentBody::Nothing)));
     }
     // The client will report only a broken connection.
     tracing::warn!(error = document, "a slow copy or completion has failed; closing its connection");
-    Ok(Some((document.into(), Rest::Break)))
+    Ok(Some((document.into(), UnsentBody::Break)))
 }
 
 #[cfg(test)]
@@ -121,7 +122,7 @@ mod tests {
             let progress = Arc::new(Progress::new("7".into(), [127, 0, 0, 1].into()));
             let step = |rest| runtime.block_on(next(rest, sdk, Arc::clone(&progress)));
             let refusal = async { Err(s3_error!(AccessDenied)) }.boxed();
-            let (piece, rest) = step(Rest::Outcome(refusal)).unwrap().unwrap();
+            let (piece, rest) = step(UnsentBody::Outcome(refusal)).unwrap().unwrap();
             assert!(piece.starts_with(b"<Error><Code>AccessDenied</Code>"), "{piece:?}");
             assert_eq!(progress.late_status.get(), Some(&hyper::StatusCode::FORBIDDEN));
             assert_eq!(step(rest).is_err(), breaks);

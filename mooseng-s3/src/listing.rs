@@ -211,7 +211,8 @@ pub(crate) fn uploads(
         Ok(())
     })?;
     let has_more = page.len() > query.count && page.pop_last().is_some();
-    let (next_key, next_upload_id_marker) = page.keys().next_back().filter(|_| has_more).cloned().unzip();
+    let next = if has_more { page.keys().next_back().cloned() } else { None };
+    let (next_key, next_upload_id_marker) = next.unzip();
     let show = |(key, id): &(String, String), plan: &Object| dto::MultipartUpload {
         key: encode.text(key),
         upload_id: Some(id.clone()),

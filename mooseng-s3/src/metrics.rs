@@ -31,7 +31,7 @@ impl Metrics {
         *self.responses.lock().entry(status).or_default() += 1;
     }
 
-    pub(crate) fn ran(&self, operation: &'static str, took: Duration) {
+    pub(crate) fn record_duration(&self, operation: &'static str, took: Duration) {
         self.durations.lock().entry(operation).or_default().record(took);
     }
 

@@ -74,7 +74,10 @@ fn store_part(
     let label = Label { checksum: planned.or(stated), ..Label::default() };
     let stored = parts::store(call, &upload, (number, length), label, fill);
     // An abort of the upload explains a failure best.
-    stored.or_else(|error| Upload::find(&bucket, key, id).and(Err(error)))
+    if stored.is_err() {
+        Upload::find(&bucket, key, id)?;
+    }
+    stored
 }
 
 pub(crate) fn put_part(call: &mut Call, input: dto::UploadPartInput) -> Result<dto::UploadPartOutput> {

@@ -95,7 +95,7 @@ fn slot_length(upload: &Upload, number: u64, length: u64) -> io::Result<Option<u
     Ok(None)
 }
 
-/// Returns the shared file, positioned at a part's slot. A slot stays taken until its holder vacates it, because a
+/// Returns the shared file, positioned at a part's slot. A slot stays taken until its holder releases it, because a
 /// request that has been given up may still be writing to it.
 fn take_slot(upload: &Upload, name: &str, number: u64, length: u64) -> io::Result<Option<(File, u64)>> {
     let fits = length >= PART_BYTES_MIN

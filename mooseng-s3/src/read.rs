@@ -32,7 +32,7 @@ impl Opened {
         let missing = || io::Error::from(ErrorKind::NotFound);
         if place.has_slash {
             return Ok(Self {
-                object: place.occupant()?.filter(|object| object.suits(true)).ok_or_else(missing)?,
+                object: place.entry_at_name()?.filter(|object| object.suits(true)).ok_or_else(missing)?,
                 file: None,
                 fs: call.fs.clone(),
             });

@@ -49,10 +49,10 @@ pub(crate) async fn serve(listener: TcpListener, certificate: Option<Arc<Certifi
             reason = "it outlives the listener in a stop; `Connections` bounds it"
         )]
         tokio::spawn(async move {
-            let Some(tls) = tls else { return converse(socket, peer, &connection, front).await };
+            let Some(tls) = tls else { return serve_connection(socket, peer, &connection, front).await };
             let handshake = unless_closed(&connection, timeout(HANDSHAKE_MAX, tls.accept(socket))).await;
             if let Some(Ok(Ok(stream))) = handshake {
-                converse(stream, peer, &connection, front).await;
+                serve_connection(stream, peer, &connection, front).await;
             }
         });
     }
@@ -66,7 +66,7 @@ async fn unless_closed<T>(connection: &Connection, work: impl Future<Output = T>
     }
 }
 
-async fn converse(
+async fn serve_connection(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     peer: IpAddr,
     connection: &Arc<Connection>,

@@ -22,7 +22,7 @@ const SMALL_MAX: u64 = 2000;
 const MEDIUM_MAX: u64 = 20_000;
 
 /// The sorted names of a directory.
-struct Known {
+struct SortedNames {
     window: Window,
     /// The window has all changes up to these attributes.
     stat: Metadata,
@@ -40,7 +40,7 @@ fn listed_name(name: &[u8], kind: FileKind) -> Option<String> {
     }
 }
 
-impl Known {
+impl SortedNames {
     fn read(directory: &FileSystem, stat: Metadata, from: &[u8], bytes_max: usize) -> io::Result<Self> {
         let log = (stat.size > SMALL_MAX).then(|| directory.changed_names(None)).transpose()?.flatten();
         let mut window = Window::new(from);
@@ -81,7 +81,7 @@ impl Known {
 }
 
 /// A directory's names, with their weight when they were last cached.
-type Entry = (Arc<Mutex<Known>>, usize);
+type Entry = (Arc<Mutex<SortedNames>>, usize);
 
 #[derive(Clone)]
 struct ByBytes;
@@ -125,7 +125,7 @@ impl Directories {
         directory: &FileSystem,
         stat: Metadata,
         from: &[u8],
-    ) -> io::Result<Option<Arc<Mutex<Known>>>> {
+    ) -> io::Result<Option<Arc<Mutex<SortedNames>>>> {
         let Some((shared, weight)) = self.known.lock().get(&stat.inode).cloned() else { return Ok(None) };
         let mut known = shared.lock();
         let is_usable = known.window.covers(from) && known.catch_up(directory, stat, self.window_bytes)?;
@@ -135,9 +135,9 @@ impl Directories {
         Ok(is_usable.then(|| Arc::clone(&shared)))
     }
 
-    fn current(&self, directory: &FileSystem, from: &[u8]) -> io::Result<Arc<Mutex<Known>>> {
+    fn current(&self, directory: &FileSystem, from: &[u8]) -> io::Result<Arc<Mutex<SortedNames>>> {
         let stat = directory.metadata("/")?;
-        let read = |from| Known::read(directory, stat, from, self.window_bytes);
+        let read = |from| SortedNames::read(directory, stat, from, self.window_bytes);
         if stat.size <= SMALL_MAX {
             return Ok(Arc::new(read(from)?.into()));
         }
@@ -166,7 +166,7 @@ impl Directories {
 pub(crate) struct Names<'a> {
     directories: &'a Directories,
     directory: FileSystem,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<SortedNames>>,
     batch: std::vec::IntoIter<String>,
     /// Where the next batch begins; `None` after the last.
     from: Option<Vec<u8>>,

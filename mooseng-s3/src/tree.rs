@@ -98,17 +98,17 @@ fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
 }
 
 /// A directory that holds no key.
-struct Vacant {
+struct KeylessDirectory {
     parent: FileSystem,
     name: String,
     object: Object,
 }
 
 /// Returns the directories of a tree from the top down, unless it may have a key.
-fn vacant_tree(top: Vacant) -> io::Result<Option<Vec<Vacant>>> {
+fn vacant_tree(top: KeylessDirectory) -> io::Result<Option<Vec<KeylessDirectory>>> {
     let mut found = vec![top];
     let mut next = 0;
-    while let Some(Vacant { parent, name, object }) = found.get(next) {
+    while let Some(KeylessDirectory { parent, name, object }) = found.get(next) {
         let stat = object.stat;
         let subdirectories = u64::from(object.stat.nlink).saturating_sub(2);
         let is_plain = stat.is_dir() && !object.suits(true) && !stat.flags().has(InodeFlags::JUNCTION);
@@ -126,7 +126,9 @@ fn vacant_tree(top: Vacant) -> io::Result<Option<Vec<Vacant>>> {
         let mut names = Vec::new();
         for entry in directory.read_dir("/")? {
             let entry = entry?;
-            match entry.file_name().to_str().filter(|_| entry.kind() == FileKind::Directory) {
+            let directory_name =
+                if entry.kind() == FileKind::Directory { entry.file_name().to_str() } else { None };
+            match directory_name {
                 Some(STAGING) => {}
                 Some(name) => names.push(name.to_owned()),
                 None => return Ok(None),
@@ -135,7 +137,7 @@ fn vacant_tree(top: Vacant) -> io::Result<Option<Vec<Vacant>>> {
         for page in names.chunks(mooseng_protocol::s3::NAMES_MAX) {
             let objects = page.iter().zip(Object::describe(&directory, page.iter().map(String::as_str))?);
             found.extend(objects.filter_map(|(name, object)| {
-                Some(Vacant { parent: directory.clone(), name: name.clone(), object: object? })
+                Some(KeylessDirectory { parent: directory.clone(), name: name.clone(), object: object? })
             }));
         }
     }
@@ -144,7 +146,8 @@ fn vacant_tree(top: Vacant) -> io::Result<Option<Vec<Vacant>>> {
 
 /// Whether a file or directory is a key, or may lead to one.
 pub(crate) fn may_have_keys(parent: &FileSystem, name: &str, object: &Object) -> io::Result<bool> {
-    match vacant_tree(Vacant { parent: parent.clone(), name: name.into(), object: object.clone() }) {
+    match vacant_tree(KeylessDirectory { parent: parent.clone(), name: name.into(), object: object.clone() })
+    {
         Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotFound) => Ok(true),
         tree => Ok(tree?.is_none()),
     }
@@ -154,10 +157,11 @@ pub(crate) fn may_have_keys(parent: &FileSystem, name: &str, object: &Object) ->
 pub(crate) fn clear(call: &Call, parent: &FileSystem, name: &str) -> bool {
     let remove = || -> io::Result<bool> {
         let Some(object) = Object::describe(parent, [name])?.pop().flatten() else { return Ok(true) };
-        let Some(tree) = vacant_tree(Vacant { parent: parent.clone(), name: name.into(), object })? else {
+        let Some(tree) = vacant_tree(KeylessDirectory { parent: parent.clone(), name: name.into(), object })?
+        else {
             return Ok(false);
         };
-        for Vacant { parent, name, object } in &tree {
+        for KeylessDirectory { parent, name, object } in &tree {
             if is_administered(call, parent, name, object)? || object.stat.flags().has(InodeFlags::SNAPSHOT) {
                 return Ok(false);
             }
@@ -234,7 +238,7 @@ impl<'a> Place<'a> {
     }
 
     /// Returns what has the name, which need not be an object.
-    pub(crate) fn occupant(&self) -> io::Result<Option<Object>> {
+    pub(crate) fn entry_at_name(&self) -> io::Result<Option<Object>> {
         self.parent()?.map_or(Ok(None), |parent| {
             match Object::describe(&parent, [self.name])?.pop().flatten() {
                 // A junction stands for the root of its cell.

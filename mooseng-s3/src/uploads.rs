@@ -126,7 +126,8 @@ impl Upload {
     fn remove(&self, name: &std::ffi::OsStr) -> io::Result<()> {
         let owner = self.directory.with_credentials(Credentials::new(self.plan.stat.uid, self.plan.stat.gid));
         let has_content = self.directory.metadata(name).is_ok_and(|stat| stat.is_file() && stat.size > 0);
-        let file = has_content.then(|| owner.open_with(name, OpenOptions::new().write(true)).ok()).flatten();
+        let file =
+            if has_content { owner.open_with(name, OpenOptions::new().write(true)).ok() } else { None };
         if_found(self.directory.remove_file(name))?;
         // A file that has another name keeps its content.
         if let Some(file) = file.filter(|file| file.metadata().is_ok_and(|stat| stat.nlink == 0)) {
@@ -153,13 +154,15 @@ impl Upload {
         };
         // A part may still arrive.
         if_found(remove().or_else(|_| remove()).or_else(|_| remove()))?;
-        self.homes.iter().for_each(tidy);
+        for home in &self.homes {
+            remove_empty_staging(home);
+        }
         Ok(())
     }
 }
 
 /// Removes a bucket's staging directory, if it is empty.
-pub(crate) fn tidy(bucket: &FileSystem) {
+pub(crate) fn remove_empty_staging(bucket: &FileSystem) {
     if bucket.metadata(STAGING).is_ok_and(|stat| stat.size == 0) {
         as_root(bucket).remove_dir(STAGING).ok();
     }

@@ -138,7 +138,7 @@ fn remove(call: &Call, bucket: &FileSystem, key: &str, tags: Option<&str>) -> Re
     retrying(|| {
         let is_meant =
             |object: &Object| if place.has_slash { object.stat.is_dir() } else { object.stat.is_file() };
-        let Some((parent, old)) = place.parent()?.zip(place.occupant()?.filter(is_meant)) else {
+        let Some((parent, old)) = place.parent()?.zip(place.entry_at_name()?.filter(is_meant)) else {
             return Ok(());
         };
         require!(

@@ -174,7 +174,9 @@ impl Walk<'_> {
         if is_rewritten(old, new) || (!is_renamed && is_touched(old, new)) || (is_reported && old.is_file()) {
             self.lines.push((paths[NEW].clone(), Change::Modified));
         }
-        self.open.extend(old.is_dir().then_some(paths));
+        if old.is_dir() {
+            self.open.push(paths);
+        }
     }
 
     /// Pairs an object with its other name, or records it.

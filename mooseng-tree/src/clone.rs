@@ -103,19 +103,21 @@ pub(crate) fn with_frozen<T>(
         }
         reply => reply?.junctions,
     };
-    if let Some(junction) = junctions.first().filter(|_| stat.is_dir()) {
+    if let Some(junction) = junctions.first()
+        && stat.is_dir()
+    {
         bail!("its subdirectory {} is another cell: use cp", escape::raw_name(&junction.path));
     }
-    Hold { directory: &from, token }.during(observer, copy)
+    TemporarySnapshot { directory: &from, token }.during(observer, copy)
 }
 
 /// A directory's temporary snapshot, which is removed when dropped.
-struct Hold<'a> {
+struct TemporarySnapshot<'a> {
     directory: &'a Directory,
     token: u64,
 }
 
-impl Hold<'_> {
+impl TemporarySnapshot<'_> {
     fn renew(&self) -> Result<pb::CreateSnapshotReply> {
         Ok(FileRequest::HoldSnapshot(self.token).apply(&self.directory.entry("."))?)
     }
@@ -140,7 +142,7 @@ impl Hold<'_> {
     }
 }
 
-impl Drop for Hold<'_> {
+impl Drop for TemporarySnapshot<'_> {
     fn drop(&mut self) {
         // Otherwise it expires.
         FileRequest::ReleaseSnapshot(self.token)

@@ -17,6 +17,7 @@ mod prune;
 mod quotas;
 mod report;
 mod sharing;
+mod spare_threads;
 mod state;
 mod verify;
 mod visit;
@@ -106,5 +107,11 @@ fn copy(job: &Job<'_>) -> Result<()> {
         false => job.classes.record_names(&job.state),
     });
     // Also after a failure, the finished copies are recorded and the quotas return.
-    copied.and(job.checkpoint()).and(quotas::apply(job)).and(job.state.remove(Table::Running, &[]))
+    let recorded = job.checkpoint();
+    let quotas_applied = quotas::apply(job);
+    let unmarked = job.state.remove(Table::Running, &[]);
+    copied?;
+    recorded?;
+    quotas_applied?;
+    unmarked
 }

@@ -270,14 +270,7 @@ fn exchange(
                 }
                 credentials.endpoint.policy_seen(reply.policy);
                 heartbeat_state.on_heartbeat_reply(reporter, &reply);
-                if reply.leader {
-                    context.dispatcher.leader_replied();
-                    if context.discovered.lock().learn(&reply) {
-                        context.dispatcher.apply_settings(&reply);
-                    }
-                } else {
-                    context.discovered.lock().hear_follower(&reply);
-                }
+                learn_from_reply(context, &reply);
             }
             MasterMessage::Report(request) => {
                 send_report(mux, &mut heartbeat_state, &request)?;
@@ -298,4 +291,16 @@ fn exchange(
         }
     }
     Ok(())
+}
+
+/// Updates the list of masters from a heartbeat reply, and applies a leader's settings.
+fn learn_from_reply(context: &LinkContext, reply: &pb::HeartbeatReply) {
+    if reply.leader {
+        context.dispatcher.leader_replied();
+        if context.discovered.lock().learn(reply) {
+            context.dispatcher.apply_settings(reply);
+        }
+    } else {
+        context.discovered.lock().hear_follower(reply);
+    }
 }

@@ -11,7 +11,7 @@ use mooseng_protocol::health::leading_report;
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, FormatVersion};
 
-use super::{ClusterStatus, Masters, call_leader, paths};
+use super::{ClusterStatus, Masters, call_leader};
 use crate::exit::Exit;
 use crate::{Target, output};
 
@@ -90,23 +90,6 @@ impl Cells {
         known.with_context(|| format!("there is no cell {digits}: see mooseng cell list"))
     }
 
-    /// Returns the junction at or above a typed path, which is literal or escaped, or `None` for the root directory.
-    /// Refuses other paths, so that a typing error does not select the root cell.
-    pub(crate) fn junction_of(&self, typed: &Path) -> anyhow::Result<Option<&pb::Junction>> {
-        let literal = paths::from_root(self, typed)?;
-        if let Some(junction) =
-            self.junction_at(&literal).or_else(|| self.junction_at(&output::unescape(&literal)))
-        {
-            return Ok(Some(junction));
-        }
-        let shown = output::printable(&output::raw_name(&literal));
-        anyhow::ensure!(
-            literal == b"/",
-            "no cell is at or above {shown}: see mooseng cell list; the root cell is / or 0"
-        );
-        Ok(None)
-    }
-
     /// Returns the masters of the selected cell, or else of the root cell.
     pub(crate) fn chosen(&self) -> Masters {
         self.masters(self.selected.unwrap_or(CellId::ROOT))
@@ -133,16 +116,7 @@ impl Cells {
         self.covered().into_iter().filter(is_wanted).collect()
     }
 
-    /// Returns the local paths and the names of the silent cells below a path on a mount, where a system call would
-    /// wait. Fails if the path is in such a cell.
-    pub(crate) fn silent_below(&self, local: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
-        if self.silent().is_empty() {
-            return Ok(Vec::new());
-        }
-        self.silent_below_root(&paths::from_root(self, local)?, local)
-    }
-
-    /// The same for a path from the file system root, which the results show as `local`.
+    /// Like [`Self::silent_below`], for a path from the file system root, which the results show as `local`.
     pub(crate) fn silent_below_root(
         &self,
         path: &[u8],

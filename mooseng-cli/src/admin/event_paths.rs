@@ -63,14 +63,14 @@ fn forms(event: &Event) -> &'static [Form] {
 
 /// An inode number in a message.
 #[derive(Debug)]
-struct Mention {
+struct InodeReference {
     inode: u64,
     /// The bytes of the number and its prefix.
     place: Range<usize>,
 }
 
 impl Form {
-    fn find(&self, message: &str) -> Option<Mention> {
+    fn find(&self, message: &str) -> Option<InodeReference> {
         let digits = match self.anchor {
             Anchor::Start => {
                 let rest = message.strip_prefix(self.before)?.strip_prefix(self.prefix)?;
@@ -86,11 +86,11 @@ impl Form {
             }
         };
         let place = digits.start - self.prefix.len()..digits.end;
-        Some(Mention { inode: message[digits].parse().ok()?, place })
+        Some(InodeReference { inode: message[digits].parse().ok()?, place })
     }
 }
 
-fn mentions(event: &Event) -> impl Iterator<Item = Mention> {
+fn mentions(event: &Event) -> impl Iterator<Item = InodeReference> {
     let sentence = without_batch_size(&event.message);
     forms(event).iter().filter_map(move |form| form.find(sentence))
 }
@@ -132,7 +132,7 @@ impl EventPaths {
     pub(crate) fn describe(&self, event: &Event, escape: fn(&str) -> String) -> String {
         let mut text = String::new();
         let mut copied = 0;
-        for Mention { inode, place } in mentions(event) {
+        for InodeReference { inode, place } in mentions(event) {
             if let Some(path) = self.0.get(&inode) {
                 text += &escape(&event.message[copied..place.start]);
                 text += path;

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use mooseng_protocol::pb;
 use mooseng_tree::mount::{is_on_mount, normalize, split_at_mount};
 
 use super::scans::while_scanning;
@@ -17,14 +18,14 @@ use crate::output;
 
 /// What a command does if its path is on no mount, but names something on this machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Namesake {
+pub(crate) enum OnLocalPath {
     /// It says that it uses the cluster's path. This suits commands that only read, and released ones.
     Note,
     /// It fails.
     Refuse,
 }
 
-impl Namesake {
+impl OnLocalPath {
     pub(crate) fn check(self, typed: &Path) -> anyhow::Result<()> {
         let whole = std::path::absolute(typed).with_context(|| output::path(typed))?;
         if self == Self::Refuse {
@@ -60,7 +61,10 @@ pub(crate) fn refuse_upward(typed: &Path) -> anyhow::Result<()> {
 fn marked(typed: &Path) -> Option<PathBuf> {
     let is_marked =
         typed.as_os_str().as_bytes().starts_with(b":/") && Path::new(":").symlink_metadata().is_err();
-    let below = typed.strip_prefix(":").ok().filter(|_| is_marked)?;
+    if !is_marked {
+        return None;
+    }
+    let below = typed.strip_prefix(":").ok()?;
     Some(normalize(&Path::new("/").join(below)))
 }
 
@@ -163,6 +167,32 @@ pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 impl Cells {
+    /// Returns the junction at or above a typed path, which is literal or escaped, or `None` for the root directory.
+    /// Refuses other paths, so that a typing error does not select the root cell.
+    pub(crate) fn junction_of(&self, typed: &Path) -> anyhow::Result<Option<&pb::Junction>> {
+        let literal = from_root(self, typed)?;
+        if let Some(junction) =
+            self.junction_at(&literal).or_else(|| self.junction_at(&output::unescape(&literal)))
+        {
+            return Ok(Some(junction));
+        }
+        let shown = output::printable(&output::raw_name(&literal));
+        anyhow::ensure!(
+            literal == b"/",
+            "no cell is at or above {shown}: see mooseng cell list; the root cell is / or 0"
+        );
+        Ok(None)
+    }
+
+    /// Returns the local paths and the names of the silent cells below a path on a mount, where a system call would
+    /// wait. Fails if the path is in such a cell.
+    pub(crate) fn silent_below(&self, local: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
+        if self.silent().is_empty() {
+            return Ok(Vec::new());
+        }
+        self.silent_below_root(&from_root(self, local)?, local)
+    }
+
     /// Returns the masters of the primary or selected cell at a typed path, and the path from their cell's root.
     pub(crate) fn place(&self, typed: &Path) -> anyhow::Result<(Masters, Vec<u8>)> {
         Ok(self.place_from_root(from_root(self, typed)?))
@@ -201,13 +231,13 @@ mod tests {
     fn local_namesake_is_refused_unless_the_path_is_marked() {
         let dir = tempfile::tempdir().unwrap();
         let marked = format!(":{}", dir.path().display());
-        let refused = Namesake::Refuse.check(dir.path()).unwrap_err().to_string();
+        let refused = OnLocalPath::Refuse.check(dir.path()).unwrap_err().to_string();
         assert!(refused.ends_with(&format!("write {marked}")), "{refused}");
         for typed in ["no such", "/no such/link/../a", ":/link/../a"] {
-            assert!(Namesake::Refuse.check(Path::new(typed)).is_err(), "{typed}");
+            assert!(OnLocalPath::Refuse.check(Path::new(typed)).is_err(), "{typed}");
         }
         for typed in [Path::new(&marked), &dir.path().join("absent"), Path::new("/")] {
-            Namesake::Refuse.check(typed).unwrap();
+            OnLocalPath::Refuse.check(typed).unwrap();
         }
     }
 

@@ -90,8 +90,8 @@ impl Choices {
         {
             policy = change(Change::RotateAuthority(files.clone())).context("import the CA")?;
         }
-        for region in regions.iter().filter(|_| self.plaintext) {
-            if !policy.plaintext_regions.contains(region) {
+        for region in regions {
+            if self.plaintext && !policy.plaintext_regions.contains(region) {
                 policy = change(Change::AddPlaintextRegion(region.clone()))?;
             }
         }

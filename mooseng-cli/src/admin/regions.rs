@@ -171,7 +171,9 @@ pub(crate) fn region_status(masters: &Masters) -> anyhow::Result<RegionStatus> {
             ask(&leader.address);
         }
     }
-    if let Some(message) = rejection.filter(|_| replies.is_empty()) {
+    if let Some(message) = rejection
+        && replies.is_empty()
+    {
         bail!("the masters do not report regions ({message}): upgrade them, see docs/upgrading.md");
     }
     let reach =

@@ -21,7 +21,9 @@ pub(super) fn select(kind: &str, nodes: &[(u64, &str)], word: &str) -> anyhow::R
         Some(number) => nodes.iter().copied().filter(|(id, _)| *id == number).collect(),
         None => nodes.iter().copied().filter(|(id, name)| is_named(*id, name, word)).collect(),
     };
-    if let Some(number) = word.parse::<u64>().ok().filter(|_| !found.is_empty()) {
+    if !found.is_empty()
+        && let Ok(number) = word.parse::<u64>()
+    {
         found.extend(nodes.iter().filter(|(_, name)| trailing_number(name) == Some(number)));
     }
     found.sort_unstable();

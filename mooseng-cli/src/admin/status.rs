@@ -151,7 +151,7 @@ pub(crate) struct Server {
 impl Server {
     /// Returns the space that can be used now. The last report of a server that is down says nothing about it.
     pub(crate) fn usable_bytes(&self) -> Option<u64> {
-        self.free_bytes.filter(|_| self.state == "up")
+        if self.state == "up" { self.free_bytes } else { None }
     }
 }
 
@@ -335,6 +335,7 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
     // A master that is still joining has no metadata.
     let known = |figure| (!is_confined(best) && !members.is_empty()).then_some(figure);
     let has_reports = best.servers.is_empty() || best.servers.iter().any(|server| server.disks > 0);
+    let reported = |bytes| if has_reports { known(bytes) } else { None };
     Some(ClusterStatus {
         cluster_id: cluster_id.map_or_else(|_| String::new(), |id| id.to_string()),
         epoch: best.epoch,
@@ -352,10 +353,8 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
         used_bytes: known(best.used_bytes),
         chunks: known(best.chunks),
         orphans: known(best.orphans),
-        total_bytes: known(best.total_bytes.unwrap_or_else(|| sum(|server| server.total_bytes)))
-            .filter(|_| has_reports),
-        free_bytes: known(best.free_bytes.unwrap_or_else(|| sum(|server| server.free_bytes)))
-            .filter(|_| has_reports),
+        total_bytes: reported(best.total_bytes.unwrap_or_else(|| sum(|server| server.total_bytes))),
+        free_bytes: reported(best.free_bytes.unwrap_or_else(|| sum(|server| server.free_bytes))),
         reply: best.clone(),
         daemons: daemons(replies),
     })
@@ -394,7 +393,7 @@ fn server(s: &pb::ServerStatus, is_confined: bool) -> Server {
         maintenance_until_ns: s.maintenance_until_ns,
         empty: s.empty,
         rpc_metrics: s.door.clone().map(RpcMetrics::from),
-        scrub: s.scrub.filter(|_| s.disks > 0).map(Scrub::from),
+        scrub: if s.disks > 0 { s.scrub.map(Scrub::from) } else { None },
     }
 }
 

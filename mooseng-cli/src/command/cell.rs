@@ -1,6 +1,9 @@
 //! `mooseng cell`: creates, shows and removes cells, the directories that have their own Raft groups.
 
-pub(super) mod change;
+mod change;
+pub(super) mod removal;
+pub(super) mod request;
+pub(super) mod rounds;
 mod shared;
 mod sharing;
 pub(super) mod show;
@@ -23,7 +26,7 @@ pub(crate) enum CellCommand {
     /// Show a cell and its masters
     Show(show::ShowArgs),
     /// Remove an empty cell, which leaves an ordinary directory, or a region of a shared directory
-    Remove(change::RemoveArgs),
+    Remove(removal::RemoveArgs),
 }
 
 pub(crate) fn run(target: &Target, command: &CellCommand) -> anyhow::Result<ExitCode> {

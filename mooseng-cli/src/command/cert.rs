@@ -110,6 +110,6 @@ fn short(id: &str) -> &str {
     id.get(..SHORT_ID).unwrap_or(id)
 }
 
-pub(super) fn date(ns: i64) -> String {
+fn date(ns: i64) -> String {
     output::time(TimeNs::from_raw(ns))
 }

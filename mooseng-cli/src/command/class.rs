@@ -1,5 +1,6 @@
 //! `mooseng class`: manages storage classes and checks whether they can be fulfilled.
 
+mod definition;
 mod exchange;
 mod explain;
 mod import;

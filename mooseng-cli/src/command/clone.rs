@@ -9,7 +9,7 @@ use mooseng_tree::Trees;
 use serde_json::json;
 
 use super::file::objects::Object;
-use crate::admin::{Cells, Namesake, paths};
+use crate::admin::{Cells, OnLocalPath, paths};
 use crate::interrupt::Terminal;
 use crate::{Target, output};
 
@@ -25,7 +25,7 @@ pub(crate) struct CloneArgs {
 }
 
 fn without_mount(target: &Target, args: &CloneArgs, terminal: &Terminal) -> Result<u64> {
-    Namesake::Refuse.check(&args.source)?;
+    OnLocalPath::Refuse.check(&args.source)?;
     paths::require_anchored(&args.destination)?;
     paths::refuse_upward(&args.destination)?;
     let cells = Cells::open(target)?;
@@ -42,7 +42,7 @@ pub(crate) fn run(target: &Target, args: &CloneArgs) -> Result<ExitCode> {
             // The user may mean a copy to a local directory.
             let parent = args.destination.parent().filter(|parent| parent.is_absolute());
             let checked = match parent {
-                Some(parent) => Namesake::Refuse.check(parent),
+                Some(parent) => OnLocalPath::Refuse.check(parent),
                 None => Ok(()),
             };
             checked.and_then(|()| without_mount(target, args, &terminal))

@@ -86,7 +86,10 @@ impl Report<'_> {
             let counts = [totals.files, totals.directories].map(|count| count.to_string());
             self.rows.push(sizes.into_iter().chain(counts).chain([totals.path]).collect());
         }
-        let Some(depth) = depth.checked_sub(1).filter(|_| object.stat.is_dir()) else { return Ok(()) };
+        if !object.stat.is_dir() {
+            return Ok(());
+        }
+        let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
         let mut skipped = Skipped::default();
         for entry in largest::entries(&self.access, &object, self.args, &mut skipped)? {
             if let Err(error) = self.add(entry, depth) {
@@ -105,7 +108,11 @@ pub(crate) fn measure(access: &Access<'_>, root: &Object, one_cell: bool) -> any
     let below = |junction: &pb::JunctionBelow| {
         ask(&access.below(root, Path::new(OsStr::from_bytes(&junction.path)))?)
     };
-    let cells = own.junctions.iter().filter(|_| !one_cell).map(below).collect::<anyhow::Result<Vec<_>>>()?;
+    let cells = if one_cell {
+        Vec::new()
+    } else {
+        own.junctions.iter().map(below).collect::<anyhow::Result<Vec<_>>>()?
+    };
     Ok(Totals::new(output::json_path(&root.path), &own, &cells))
 }
 

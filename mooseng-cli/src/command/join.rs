@@ -21,9 +21,11 @@ use serde::Serialize;
 use super::node::{self, Daemon, NodeArgs, NodeRole};
 use crate::admin;
 use crate::exit::Exit;
+use crate::machine::GATEWAY;
 use crate::machine::certificates::KeyPairs;
-use crate::machine::setup::{Membership, Node, Setup, master_addresses};
-use crate::machine::{Machine, address, gateway, service};
+use crate::machine::master_list::master_addresses;
+use crate::machine::setup::{Membership, Node, Setup};
+use crate::machine::{Machine, address, service};
 use crate::{Target, output};
 
 /// The limit for connecting to one master, and for its reply.
@@ -65,7 +67,7 @@ struct Renewed {
 }
 
 /// What a machine asks for.
-struct Wish {
+struct JoinOptions {
     roles: Roles,
     /// The roles that need a certificate.
     certified: Vec<Role>,
@@ -120,7 +122,7 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
     let certified =
         hosts.iter().map(|(role, _)| *role).chain((!has_client).then_some(Role::Client)).collect();
     let Granted { grant, gateway_key, keys } =
-        obtain(&setup, token, &Wish { roles, certified, hosts, renews: false })?;
+        obtain(&setup, token, &JoinOptions { roles, certified, hosts, renews: false })?;
     if roles.has(Role::Master) {
         check_can_admit(target, &machine, &grant)?;
     }
@@ -154,7 +156,7 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
     super::network::warn_of_problems(&own);
     let joined = Joined {
         cluster_id: membership.cluster_id,
-        roles: roles.iter().map(Role::name).chain(s3.map(|_| gateway::NAME)).collect(),
+        roles: roles.iter().map(Role::name).chain(s3.map(|_| GATEWAY)).collect(),
         masters: membership.masters.into_iter().map(|master| master.address).collect(),
         daemons,
     };
@@ -192,10 +194,10 @@ fn renew(token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
     }
     let certified = if args.role.is_empty() { own } else { roles }.iter().collect();
     let Granted { grant, gateway_key, keys } =
-        obtain(&setup, token, &Wish { roles, certified, hosts, renews: true })?;
+        obtain(&setup, token, &JoinOptions { roles, certified, hosts, renews: true })?;
     ensure!(grant.policy.is_some(), "the masters run a release without certificates: upgrade them");
     let files = setup.write_granted(&keys, &grant)?.iter().map(|path| output::json_path(path)).collect();
-    machine.daemon_config(gateway::NAME).exists().then(|| setup.renew_gateway(&gateway_key)).transpose()?;
+    machine.daemon_config(GATEWAY).exists().then(|| setup.renew_gateway(&gateway_key)).transpose()?;
     setup.end()?;
     let renewed = Renewed { cluster_id: cluster_id(&grant)?, files };
     if args.node.json {
@@ -218,18 +220,18 @@ struct Granted {
 }
 
 /// Spends the token.
-fn obtain(setup: &Setup, token: &JoinToken, wish: &Wish) -> anyhow::Result<Granted> {
+fn obtain(setup: &Setup, token: &JoinToken, options: &JoinOptions) -> anyhow::Result<Granted> {
     let seed = setup.begin()?;
     let ask = |reuses_keys| {
         let keys = setup.key_pairs(reuses_keys)?;
-        let host = |role| wish.hosts.iter().find(|(own, _)| *own == role).map_or("", |(_, host)| host);
+        let host = |role| options.hosts.iter().find(|(own, _)| *own == role).map_or("", |(_, host)| host);
         let requests = Roles::ORDER.into_iter().map(|role| keys[&role].request(host(role)));
         let certification = Certification {
             requests: requests.collect::<Result<_, _>>()?,
-            roles: Roles::of(wish.certified.iter().copied()),
-            renews: wish.renews,
+            roles: Roles::of(options.certified.iter().copied()),
+            renews: options.renews,
         };
-        let grant = request_grant(token, wish.roles, &seed, &certification)?;
+        let grant = request_grant(token, options.roles, &seed, &certification)?;
         anyhow::Ok(Granted { gateway_key: grant.gateway_key.to_vec(), grant: grant.into(), keys })
     };
     let is_stale = |error: &anyhow::Error| matches!(error.downcast_ref(), Some(CallError::Denied { reason, .. }) if reason == STALE_KEY);
@@ -241,7 +243,10 @@ fn obtain(setup: &Setup, token: &JoinToken, wish: &Wish) -> anyhow::Result<Grant
         granted.and_then(|granted| setup.check_cluster(&cluster_id(&granted.grant)?).map(|()| granted));
     match checked {
         // Only a request without a reply may have spent the token for this machine.
-        Err(error) if Exit::of(&error) != Exit::NoLeader && !setup.resumes => setup.end().and(Err(error)),
+        Err(error) if Exit::of(&error) != Exit::NoLeader && !setup.resumes => {
+            setup.end()?;
+            Err(error)
+        }
         checked => checked,
     }
 }

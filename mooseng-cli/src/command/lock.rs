@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::file::access::Access;
 use crate::Target;
-use crate::admin::{self, Lock, Namesake, Unanswered};
+use crate::admin::{self, Lock, OnLocalPath, Unanswered};
 use crate::exit::Exit;
 use crate::output;
 
@@ -63,7 +63,7 @@ struct Listed<'a> {
 }
 
 impl Selection {
-    fn locks(&self, access: &Access<'_>, namesake: Namesake) -> anyhow::Result<(Vec<Lock>, Unanswered)> {
+    fn locks(&self, access: &Access<'_>, namesake: OnLocalPath) -> anyhow::Result<(Vec<Lock>, Unanswered)> {
         let cells = access.cells()?;
         // A program locks the file that a symbolic link leads to.
         let resolve = |path| access.follow(access.resolve(path, namesake)?).map(|object| object.stat.ino());
@@ -83,7 +83,7 @@ pub(crate) fn run(target: &Target, command: &LockCommand) -> anyhow::Result<Exit
     let access = Access::new(target);
     match command {
         LockCommand::List(selection) => {
-            let (locks, unanswered) = selection.locks(&access, Namesake::Note)?;
+            let (locks, unanswered) = selection.locks(&access, OnLocalPath::Note)?;
             if selection.json {
                 output::json(&Listed { dry_run: None, locks: &locks, unanswered_cells: unanswered.ids() })?;
             } else if !locks.is_empty() {
@@ -130,7 +130,7 @@ fn print(locks: &[Lock]) {
 }
 
 fn break_locks(access: &Access<'_>, args: &BreakArgs) -> anyhow::Result<()> {
-    let (mut locks, unanswered) = args.selection.locks(access, Namesake::Refuse)?;
+    let (mut locks, unanswered) = args.selection.locks(access, OnLocalPath::Refuse)?;
     unanswered.require_none()?;
     locks.retain(|lock| lock.state != "waiting");
     ensure!(!locks.is_empty(), "no such lock is held: see mooseng lock list");

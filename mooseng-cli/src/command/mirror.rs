@@ -6,14 +6,13 @@ mod status;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use mooseng_protocol::pb;
 
 use crate::admin::{self, Cells};
-use crate::{Target, output, units};
+use crate::{Target, output};
 
 /// Mirror subcommands.
 #[derive(Debug, Subcommand)]
@@ -41,26 +40,9 @@ pub(crate) fn run(target: &Target, command: &MirrorCommand) -> anyhow::Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-/// How a mirror, or a member of a shared directory, pulls rounds.
-#[derive(Debug, Args)]
-pub(super) struct Settings {
-    /// The most bytes per second to fetch from another region, such as 10MiB; initially 0, for no limit
-    #[arg(long, value_name = "SIZE", value_parser = units::rate)]
-    pub(super) bandwidth: Option<u64>,
-    /// The time between rounds; initially 5s
-    #[arg(long, value_name = "TIME", value_parser = units::period)]
-    interval: Option<Duration>,
-}
-
-impl Settings {
-    pub(super) fn interval_ms(&self) -> Option<u64> {
-        self.interval.map(|interval| u64::try_from(interval.as_millis()).unwrap_or(u64::MAX))
-    }
-}
-
 /// The arguments of every command that changes a mirror.
 #[derive(Debug, Args)]
-struct Which {
+struct MirrorArgs {
     /// The cell's directory, on a mount or from the file system root
     path: PathBuf,
     /// The mirror's region
@@ -74,7 +56,7 @@ struct Which {
     json: bool,
 }
 
-impl Which {
+impl MirrorArgs {
     /// Returns the junction, and its cell in the region.
     fn find<'a>(&self, cells: &'a Cells) -> anyhow::Result<(&'a pb::Junction, &'a pb::CellInfo)> {
         let junction = junction_at(cells, &self.path)?;

@@ -21,6 +21,7 @@ use self::addresses::{FurtherArgs, check_announced};
 use self::disks::LabelledDisk;
 use crate::admin::{self, ClusterStatus, Masters};
 use crate::exit::Exit;
+use crate::machine::GATEWAY;
 use crate::machine::Machine;
 use crate::machine::location::{FurtherAddresses, Location};
 use crate::machine::service::Service;
@@ -156,7 +157,7 @@ impl NodeArgs {
         url: String,
         masters: &Masters,
     ) -> anyhow::Result<Daemon> {
-        let mut service = Service::start(machine, crate::machine::gateway::NAME)?;
+        let mut service = Service::start(machine, GATEWAY)?;
         let name = self.wait(&mut service, masters, |status| {
             status
                 .reply
@@ -250,7 +251,7 @@ fn registered_name(status: &ClusterStatus, address: &str) -> anyhow::Result<Stri
 
 /// Admits the master with this number once it asks to join. Returns its name when it votes.
 fn admit(masters: &Masters, status: &ClusterStatus, id: u64) -> anyhow::Result<String> {
-    status.leader().filter(|_| status.inodes > Some(0)).context("the masters have no leader")?;
+    anyhow::ensure!(status.leader().is_some() && status.inodes > Some(0), "the masters have no leader");
     match status.masters.iter().find(|master| master.id == id) {
         Some(master) if master.voter && master.role != "unreachable" => return Ok(master.name.clone()),
         Some(_) => {}

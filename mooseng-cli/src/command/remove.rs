@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::confirm::confirm;
 use super::file::objects::Object;
-use crate::admin::{self, Cells, Namesake, paths};
+use crate::admin::{self, Cells, OnLocalPath, paths};
 use crate::interrupt::Terminal;
 use crate::{Target, output};
 
@@ -46,7 +46,7 @@ pub(crate) fn run(target: &Target, args: &RemoveArgs) -> Result<ExitCode> {
     let local = Object::on_mount(&args.path)?;
     let shown = output::path(&args.path);
     check_operand(&args.path, local.as_ref()).with_context(|| format!("cannot remove {shown}"))?;
-    Namesake::Refuse.check(&args.path).with_context(|| format!("cannot remove {shown}"))?;
+    OnLocalPath::Refuse.check(&args.path).with_context(|| format!("cannot remove {shown}"))?;
     if !args.yes {
         let place = if local.is_some() { "" } else { " in the cluster" };
         confirm("remove it", &format!("{shown}{place} will be removed with everything below it"))?;

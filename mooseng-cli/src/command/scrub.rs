@@ -48,7 +48,7 @@ pub(crate) struct ScrubArgs {
 }
 
 #[derive(Serialize)]
-struct Done<'a> {
+struct ScrubReport<'a> {
     schema: u32,
     done: &'static str,
     servers: &'a [&'a str],
@@ -91,7 +91,7 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
         }
     }
     if args.json {
-        output::json(&Done { schema: 1, done, servers: &did, masters: &started })?;
+        output::json(&ScrubReport { schema: 1, done, servers: &did, masters: &started })?;
     } else {
         for name in did.iter().chain(&started) {
             output::line(&format!("{}: {done}", output::name(name)));

@@ -138,7 +138,10 @@ fn set(masters: &Masters, mode: Mode, options: &ChangeArgs) -> anyhow::Result<()
     };
     let result = format!("TLS is {}", security::mode_name(mode));
     let security = options.apply(masters, Change::Mode(mode.into()), &result)?;
-    if let Some(step) = next_step(&security).filter(|_| mode == pb::TlsMode::Optional && !options.dry_run) {
+    if let Some(step) = next_step(&security)
+        && mode == pb::TlsMode::Optional
+        && !options.dry_run
+    {
         output::note(&step);
     }
     Ok(())
@@ -170,7 +173,11 @@ fn describe(security: &Security) -> String {
     let regions =
         security.plaintext_regions.iter().map(|region| format!("between the nodes {}", of_region(region)));
     let issuer = security.authorities.first().map(|authority| {
-        format!("{}, until {}", output::name(&authority.subject), super::cert::date(authority.expires_ns))
+        format!(
+            "{}, until {}",
+            output::name(&authority.subject),
+            output::time(mooseng_types::TimeNs::from_raw(authority.expires_ns))
+        )
     });
     let lifetime = Some(security.certificate_lifetime_s).filter(|seconds| *seconds > 0);
     let count = |count: usize| if count == 0 { String::new() } else { count.to_string() };

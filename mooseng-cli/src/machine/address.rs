@@ -50,14 +50,16 @@ fn choose(ipv4: Candidates, ipv6_addresses: &str, ipv6_routes: &str) -> anyhow::
     let is_on_ipv6_network = !ipv4.has_default_route && ipv6.has_default_route && !ipv6.all.is_empty();
     let family = if ipv4.all.is_empty() || is_on_ipv6_network { ipv6 } else { ipv4 };
     match (&family.all[..], &family.preferred[..]) {
-        ([], _) => match assigned.iter().find_map(|entry| Some((entry.address, entry.flaw()?))) {
-            Some((address, flaw)) => {
-                bail!(
-                    "the address {address} is {flaw}: give this machine a lasting one, or choose one with --address"
-                )
+        ([], _) => {
+            match assigned.iter().find_map(|entry| Some((entry.address, entry.reason_not_to_announce()?))) {
+                Some((address, flaw)) => {
+                    bail!(
+                        "the address {address} is {flaw}: give this machine a lasting one, or choose one with --address"
+                    )
+                }
+                None => Ok(Ipv4Addr::LOCALHOST.into()),
             }
-            None => Ok(Ipv4Addr::LOCALHOST.into()),
-        },
+        }
         (&[only], _) | (_, &[only]) => Ok(only),
         (all, _) => {
             let all: Vec<String> = all.iter().map(ToString::to_string).collect();
@@ -81,7 +83,7 @@ pub(crate) fn in_cluster(masters: &[String], contacts: &[String]) -> anyhow::Res
             _ if source.is_loopback() => None,
             IpAddr::V4(_) => Some(source),
             IpAddr::V6(source) => {
-                ipv6::lasting(&ipv6::assigned(&ipv6_table("if_inet6")), source).map(IpAddr::from)
+                ipv6::stable_address(&ipv6::assigned(&ipv6_table("if_inet6")), source).map(IpAddr::from)
             }
         };
         if let Some(ip) = lasting {
@@ -149,7 +151,7 @@ pub(crate) fn check_announced(address: &Address) -> anyhow::Result<()> {
     }
     let table = ipv6_table("if_inet6");
     let entry = ipv6::assigned(&table).into_iter().find(|entry| entry.address == ip);
-    if let Some(flaw) = entry.and_then(|entry| entry.flaw()) {
+    if let Some(flaw) = entry.and_then(|entry| entry.reason_not_to_announce()) {
         output::note(&format!("the address {ip} is {flaw}; a server needs one that lasts"));
     }
     Ok(())

@@ -52,8 +52,10 @@ impl Setup {
             if let Some(pending) = IdentityFile::load(&path)? {
                 return Ok((role, pending.key));
             }
-            let stored = self.machine.stored(role).filter(|_| reuses);
-            let key = stored.map_or_else(NodeKey::generate, |file| Ok(file.key))?;
+            let key = match self.machine.stored(role) {
+                Some(file) if reuses => file.key,
+                _ => NodeKey::generate()?,
+            };
             IdentityFile { key: key.clone(), chain: Vec::new(), policy: None, token_key: None }
                 .store(&path)?;
             Ok((role, key))
@@ -92,13 +94,17 @@ impl Setup {
             };
             let path = self.machine.configured_certificate(role)?;
             // A chunkserver that has lost its data directory continues from its disks.
-            if let Some(dir) = path.parent().filter(|_| role == Role::Chunkserver) {
+            if let Some(dir) = path.parent()
+                && role == Role::Chunkserver
+            {
                 files::create_dir(dir, 0o700, self.user)?;
             }
             file.store(&path)?;
             if role == Role::Client {
                 self.use_client_certificate()?;
-            } else if let Some(dir) = path.parent().filter(|_| rustix::process::geteuid().is_root()) {
+            } else if let Some(dir) = path.parent()
+                && rustix::process::geteuid().is_root()
+            {
                 // The daemon replaces the file, so it is the directory's owner.
                 let owned = fs::metadata(dir).and_then(|dir| match dir.uid() {
                     0 => self.user.map_or(Ok(()), |user| lchown(&path, Some(user.uid), Some(user.gid))),

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use toml::Value;
 
 use super::location::{FurtherAddresses, Location};
-use super::setup::{master_addresses, master_list};
+use super::master_list::{master_addresses, master_list};
 
 /// The keys that hold addresses, and their places.
 #[derive(Deserialize)]

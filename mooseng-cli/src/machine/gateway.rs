@@ -10,14 +10,12 @@ use mooseng_protocol::principal::Role;
 use mooseng_s3::Config;
 use mooseng_types::address::Address;
 
+use super::GATEWAY;
 use super::location::Location;
 use super::service::{Service, gateway_user};
 use super::setup::Setup;
 use super::{Machine, edit, files};
 use crate::output;
-
-/// The name of the daemon, its unit and its files.
-pub(crate) const NAME: &str = "s3";
 
 const HTTPS_KEY: &str = "https.key";
 /// Lets the gateway's user pass through the other daemons' directory, whose entries are private.
@@ -25,24 +23,24 @@ const SEARCH_BY_OTHERS: u32 = 0o001;
 
 impl Machine {
     fn gateway_text(&self) -> Result<String> {
-        let path = self.daemon_config(NAME);
+        let path = self.daemon_config(GATEWAY);
         mooseng_env::text::read(&path, FILE_BYTES_MAX).with_context(|| output::path(&path))
     }
 
     /// Returns where the gateway is, if this machine has one.
     pub(crate) fn gateway_location(&self) -> Result<Option<Location>> {
         let read = || Location::with_default_port(&self.gateway_text()?, mooseng_s3::PORT);
-        self.daemon_config(NAME).exists().then(read).transpose()
+        self.daemon_config(GATEWAY).exists().then(read).transpose()
     }
 }
 
 impl Setup {
     fn gateway_file(&self, name: &str) -> PathBuf {
-        self.machine.state_dir().join(NAME).join(name)
+        self.machine.state_dir().join(GATEWAY).join(name)
     }
 
     pub(crate) fn check_gateway(&self, location: &Location) -> Result<()> {
-        let config = self.machine.daemon_config(NAME);
+        let config = self.machine.daemon_config(GATEWAY);
         self.refuse_existing(std::slice::from_ref(&config), "it keeps its S3 gateway")?;
         if config.exists() {
             return Ok(());
@@ -103,7 +101,7 @@ impl Setup {
         let mut request = rcgen::CertificateParams::new(names)?;
         // A client finds each of several trusted certificates by its name.
         request.distinguished_name.push(rcgen::DnType::CommonName, address.to_string());
-        let config = self.machine.daemon_config(NAME);
+        let config = self.machine.daemon_config(GATEWAY);
         let certificate = config.with_extension("crt");
         let key_file = self.write_secret(HTTPS_KEY, &key.serialize_pem())?;
         files::create(&certificate, &request.self_signed(&key)?.pem(), 0o644, None)?;
@@ -117,7 +115,7 @@ impl Setup {
 
     /// Writes the configuration and a self-signed certificate, unless an interrupted run has.
     pub(crate) fn write_gateway(&self, location: &Location, gateway_key: &[u8]) -> Result<Config> {
-        let path = self.machine.daemon_config(NAME);
+        let path = self.machine.daemon_config(GATEWAY);
         let mut config = Config::default();
         if path.exists() {
             return Ok(Config::read(&path)?);
@@ -140,7 +138,7 @@ impl Setup {
     pub(crate) fn renew_gateway(&self, gateway_key: &[u8]) -> Result<()> {
         self.create_gateway_dir()?;
         self.share_credentials()?;
-        let path = self.machine.daemon_config(NAME);
+        let path = self.machine.daemon_config(GATEWAY);
         if let Some(file) = self.write_gateway_key(gateway_key)?
             && Config::read(&path)?.gateway_key_file.is_none()
         {
@@ -158,7 +156,7 @@ impl Setup {
     /// Starts a stopped gateway at a location. Its self-signed certificate follows.
     pub(crate) fn move_gateway(&self, to: &Location) -> Result<Service> {
         let machine = &self.machine;
-        let path = self.machine.daemon_config(NAME);
+        let path = self.machine.daemon_config(GATEWAY);
         let config = Config::read(&path)?;
         let has_moved = machine.gateway_location()?.is_some_and(|old| old.announced != to.announced);
         let own = (Some(path.with_extension("crt")), Some(self.gateway_file(HTTPS_KEY)));
@@ -169,6 +167,6 @@ impl Setup {
             output::note(&format!("the gateway's certificate must be valid for {}", to.announced.host()));
         }
         files::replace(&path, &edit::with_location(&machine.gateway_text()?, to)?)?;
-        Service::start(machine, NAME)
+        Service::start(machine, GATEWAY)
     }
 }

@@ -13,6 +13,7 @@ use mooseng_protocol::principal::Role;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
+use super::GATEWAY;
 use super::Machine;
 use super::files::{self, Owner};
 use crate::output;
@@ -158,7 +159,7 @@ impl Service {
         // Its own process group keeps Ctrl-C and the shell's hang-up from the daemon.
         command.process_group(0).current_dir("/").env_remove("NOTIFY_SOCKET");
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let user = if role == super::gateway::NAME { gateway_user(machine) } else { service_user(machine) };
+        let user = if role == GATEWAY { gateway_user(machine) } else { service_user(machine) };
         if let Some(Owner { uid, gid }) = user {
             command.uid(uid).gid(gid);
         }

@@ -21,6 +21,7 @@ use toml::Value;
 use super::Machine;
 use super::files::{self, Owner};
 use super::location::Location;
+use super::master_list::master_list;
 use super::service::service_user;
 use crate::output;
 
@@ -276,12 +277,16 @@ impl Setup {
         if role == Role::Chunkserver {
             let disks = node.disks.iter().map(|disk| path(disk)).collect::<anyhow::Result<Vec<_>>>()?;
             keys.push(("disks", disks.into()));
-            keys.extend((!node.labels.is_empty()).then(|| ("labels", node.labels.clone().into())));
+            if !node.labels.is_empty() {
+                keys.push(("labels", node.labels.clone().into()));
+            }
         }
         if role == Role::Master {
             keys.push(("id", i64::try_from(cluster.master_id)?.into()));
             keys.extend(cluster.copies.map(|copies| ("copies", copies.into())));
-            keys.extend((cluster.rtt_max_ms > 0).then(|| ("rtt_max_ms", cluster.rtt_max_ms.into())));
+            if cluster.rtt_max_ms > 0 {
+                keys.push(("rtt_max_ms", cluster.rtt_max_ms.into()));
+            }
         }
         let (list_key, list) = master_list(role, &cluster.masters, &cluster.detours);
         let mut lines: String = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
@@ -304,27 +309,6 @@ impl Setup {
             files::replace(&path, &format!("{text}{NO_BOOTSTRAP}"))
         }
     }
-}
-
-/// Returns what clients and chunkservers are to try, in order.
-pub(crate) fn master_addresses(masters: &[pb::JoinPeer], detours: &[String]) -> Vec<String> {
-    detours.iter().chain(masters.iter().map(|master| &master.address)).cloned().collect()
-}
-
-/// Returns the key that lists the masters in a role's configuration, and its value. See [`Membership::detours`].
-pub(crate) fn master_list(
-    role: Role,
-    masters: &[pb::JoinPeer],
-    detours: &[String],
-) -> (&'static str, String) {
-    let text = |text: &str| Value::from(text);
-    if role != Role::Master {
-        return ("masters", Value::from(master_addresses(masters, detours)).to_string());
-    }
-    let peer = |peer: &pb::JoinPeer| {
-        format!("  {{ id = {}, name = {}, address = {} }},\n", peer.id, text(&peer.name), text(&peer.address))
-    };
-    ("peers", format!("[\n{}]", masters.iter().map(peer).collect::<String>()))
 }
 
 fn ensure_empty(dir: &Path) -> anyhow::Result<()> {

@@ -40,7 +40,7 @@ impl<'a> Call<'a> {
                     operands.push(operand.into());
                     continue;
                 }
-                Arg::Short(letter) => Some(letter).filter(|letter| *letter != ':' && known.contains(*letter)),
+                Arg::Short(letter) => (letter != ':' && known.contains(letter)).then_some(letter),
                 Arg::Long(word) => LONG_OPTIONS
                     .iter()
                     .find(|option| option.0 == word && known.contains('V'))

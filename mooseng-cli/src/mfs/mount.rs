@@ -158,7 +158,9 @@ pub(super) fn run(call: &Call<'_>) -> Result<ExitCode> {
             ('s', "threads=1"),
         ];
         options.extend(keys.iter().filter(|key| key.0 == *letter).map(|(_, key)| format!("{key}{value}")));
-        options.extend(value.split(',').filter(|_| *letter == 'o').map(str::to_owned));
+        if *letter == 'o' {
+            options.extend(value.split(',').map(str::to_owned));
+        }
     }
     let (source, point) = match &call.operands[..] {
         [] => (None, None),

@@ -146,7 +146,10 @@ impl Change {
     fn parse(property: Property, typed: &str) -> Result<Self> {
         let signs = [('+', Ordering::Greater), ('-', Ordering::Less)];
         let signed = signs.iter().find_map(|(sign, order)| Some((typed.strip_suffix(*sign)?, Some(*order))));
-        let (text, only_if) = signed.filter(|_| property != Property::Class).unwrap_or((typed, None));
+        let (text, only_if) = match signed {
+            Some(signed) if property != Property::Class => signed,
+            _ => (typed, None),
+        };
         let (value, echo) = match property {
             Property::Class => (Value::of_class(text), format!(" storage class: '{text}'")),
             Property::Goal if derived::copies(text).is_some() => {

@@ -35,7 +35,8 @@ fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
     let is_on_size = own
         .and_then(|quota| quota.account)
         .is_some_and(|account| reply.counting_allocated.contains(&account));
-    let bytes = |applies: bool| limits.map(|limit| limit.filter(|_| applies).map(|amount| amount.bytes));
+    let bytes =
+        |applies: bool| limits.map(|limit| if applies { limit.map(|amount| amount.bytes) } else { None });
     let used = du::measure(&call.access, directory, true)?;
     let rows = [
         (

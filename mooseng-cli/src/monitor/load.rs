@@ -88,7 +88,10 @@ impl Counters {
 
     /// Returns the rates since an earlier reading, or `None` if a counter fell: the daemon has restarted.
     pub(super) fn since(&self, earlier: &Self, elapsed: Duration) -> Option<Load> {
-        let seconds = Some(elapsed.as_secs_f64()).filter(|seconds| *seconds > 0.0)?;
+        if elapsed.is_zero() {
+            return None;
+        }
+        let seconds = elapsed.as_secs_f64();
         let mut load = Load::default();
         for (rate, (now, before)) in load.values_mut().zip(self.values().zip(earlier.values())) {
             *rate = now.checked_sub(*before)? as f64 / seconds;

@@ -131,7 +131,7 @@ impl Client {
     }
 
     fn rate(&self, now: Duration) -> Option<Throughput> {
-        self.rate.filter(|_| now <= self.expires)
+        if now <= self.expires { self.rate } else { None }
     }
 }
 

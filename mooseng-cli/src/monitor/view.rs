@@ -207,7 +207,7 @@ impl Sources {
     }
 
     fn master(&self, given: &admin::Master, overview: &Overview) -> Master {
-        let leader = overview.cluster.leader().filter(|_| given.role != "removed");
+        let leader = if given.role == "removed" { None } else { overview.cluster.leader() };
         Master {
             name: given.name.clone(),
             role: given.role.clone(),

@@ -76,15 +76,17 @@ impl Cell {
 
 /// Returns the cells, those in trouble first; none if there is only the root cell.
 pub(super) fn table(map: &pb::CellMap) -> Vec<Cell> {
-    let mut cells: Vec<Cell> =
-        map.cells.iter().filter(|_| map.cells.len() > 1).map(|cell| Cell::new(map, cell)).collect();
+    if map.cells.len() <= 1 {
+        return Vec::new();
+    }
+    let mut cells: Vec<Cell> = map.cells.iter().map(|cell| Cell::new(map, cell)).collect();
     let is_healthy = |cell: &Cell| cell.replication.as_ref().is_none_or(Replication::is_healthy);
     cells.sort_by_key(|cell| (cell.state != "no-leader", cell.state == "up", is_healthy(cell)));
     cells
 }
 
 /// Revises the verdict on the root cell's masters and on all chunks by the state of the other cells.
-pub(super) fn judge(cells: &[Cell], has_leader: bool, verdict: (Safety, String)) -> (Safety, String) {
+pub(super) fn assess_safety(cells: &[Cell], has_leader: bool, verdict: (Safety, String)) -> (Safety, String) {
     let others = || cells.iter().filter(|cell| cell.cell != 0);
     let silent: Vec<&Cell> = others().filter(|cell| cell.state == "no-leader").collect();
     let short = others().find(|cell| cell.voters_reachable.is_some_and(|reachable| reachable < cell.voters));
@@ -111,7 +113,7 @@ mod tests {
 
     #[test]
     fn data_is_not_safe_while_a_cell_is_in_trouble() {
-        let safety = |map: &pb::CellMap| judge(&table(map), true, (Safety::Safe, String::new())).0;
+        let safety = |map: &pb::CellMap| assess_safety(&table(map), true, (Safety::Safe, String::new())).0;
         assert!(table(&test_cells(&[]).map).is_empty());
         let mut map = test_cells(&["/east"]).map.clone();
         assert_eq!(safety(&map), Safety::Unavailable);

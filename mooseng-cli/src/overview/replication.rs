@@ -37,7 +37,7 @@ impl Replication {
                 .status()
                 .map(|status| SharedCounts { conflicts: status.conflicts, tombstones: status.tombstones });
             let state = member.state();
-            let recovery_point_age_ms = member.recovery_point_age_ms().filter(|_| !data.is_lacking());
+            let recovery_point_age_ms = if data.is_lacking() { None } else { member.recovery_point_age_ms() };
             return Some(Self {
                 primary: false,
                 state,
@@ -60,7 +60,7 @@ impl Replication {
             (pb::RoleStage::Steady, None) => report.map_or("unknown", |_| data.state()),
         };
         let recovery_point_age_ms =
-            mirror.and_then(|mirror| mirror.recovery_point_age_ms()).filter(|_| !data.is_lacking());
+            if data.is_lacking() { None } else { mirror.and_then(|mirror| mirror.recovery_point_age_ms()) };
         Some(Self { primary: mirror.is_none(), state, recovery_point_age_ms, shared: None })
     }
 

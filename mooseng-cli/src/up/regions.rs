@@ -16,7 +16,7 @@ pub(super) fn register(masters: &Masters, regions: &Regions, sets_rtt: bool) -> 
             holds_data: number <= regions.data_count(),
         };
         let request = pb::ChangeRegionsRequest {
-            add: (1..).zip(&regions.names).map(region).filter(|_| is_new).collect(),
+            add: if is_new { (1..).zip(&regions.names).map(region).collect() } else { Vec::new() },
             rtt_max_ms: Some(regions.rtt_ms),
             ..Default::default()
         };

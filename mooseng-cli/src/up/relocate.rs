@@ -98,10 +98,10 @@ impl Config {
             });
         let holds_cluster =
             |dir: &&Path| config_path(dir, &self.name).exists() && dir.join(LAYOUT_FILE).exists();
-        by_data
-            .filter(|_| by_data == by_key)
-            .or(by_data.filter(holds_cluster))
-            .or(by_key.filter(holds_cluster))
+        if by_data == by_key {
+            return by_data;
+        }
+        by_data.filter(holds_cluster).or(by_key.filter(holds_cluster))
     }
 
     fn storage(&self) -> impl Iterator<Item = &Spanned<PathBuf>> {

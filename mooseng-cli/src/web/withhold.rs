@@ -57,7 +57,9 @@ fn cut_all(value: &mut Value) {
 fn cut(text: &mut String) {
     let is_start = |before: &str| !before.ends_with(char::is_alphanumeric) && before != "disk ";
     let start = text.match_indices('/').map(|(at, _)| at).find(|at| is_start(&text[..*at]));
-    if let Some(start) = start.filter(|_| text != "/") {
+    if let Some(start) = start
+        && text != "/"
+    {
         text.replace_range(start.., WITHHELD);
     }
 }

@@ -50,9 +50,12 @@ impl Mounted {
 
     /// Without the mount, pods would write to the node's own disk. A dead one still resolves the names in its cache.
     fn shared(path: &Path) -> Result<Self, Status> {
-        Self::ours(path)?.filter(|_| !mooseng_client::is_dead_mount(path)).ok_or_else(|| {
-            Status::unavailable("the node's shared mount is not ready: see the log of this node's mount pod")
-        })
+        match Self::ours(path)? {
+            Some(mounted) if !mooseng_client::is_dead_mount(path) => Ok(mounted),
+            _ => Err(Status::unavailable(
+                "the node's shared mount is not ready: see the log of this node's mount pod",
+            )),
+        }
     }
 
     /// Whether this is a bind mount of that directory.

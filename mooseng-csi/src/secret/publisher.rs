@@ -23,7 +23,8 @@ impl Publisher {
         let Some(name) = &config.secret_name else { return Ok(()) };
         let client = publish(config, name, Certificate::Client, &mut self.client);
         let admin = publish(config, name, Certificate::Admin, &mut self.admin);
-        client.and(admin)
+        client?;
+        admin
     }
 }
 

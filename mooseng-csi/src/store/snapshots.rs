@@ -14,7 +14,7 @@ use crate::id::{DATA, Id, Label, SnapshotId};
 use crate::status::{During as _, again, is_final, unless};
 
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub(crate) struct TakenSnapshot {
     pub(crate) id: SnapshotId,
     pub(crate) created: TimeNs,
     /// The least size of a volume that is restored from it; 0 if that is unknown.
@@ -22,7 +22,7 @@ pub(crate) struct Taken {
 }
 
 impl Store {
-    pub(crate) fn create_snapshot(&self, label: Label, volume: Id) -> Result<Taken, Status> {
+    pub(crate) fn create_snapshot(&self, label: Label, volume: Id) -> Result<TakenSnapshot, Status> {
         let own = Id { label, tag: SnapshotId::tag(self.masters.cell(), SystemEntropy.next_u64()) };
         let id = SnapshotId { own: self.reserve(Kind::Snapshot, own, &format!("source={volume}"))?, volume };
         if id.cell() != self.masters.cell() {
@@ -36,7 +36,7 @@ impl Store {
         match (status(&self.masters, &id).map_err(again)?, self.find(&id.data()).map_err(again)?, refusal) {
             (Some(status), Some(data), _) => {
                 let bytes = self.used_bytes(data).map_err(again)?;
-                Ok(Taken { id, created: TimeNs::from_raw(status.created_ns), bytes })
+                Ok(TakenSnapshot { id, created: TimeNs::from_raw(status.created_ns), bytes })
             }
             (_, _, Some(error)) if !is_final(&error) => Err(error),
             (Some(_), None, _) if self.find(&id.volume.entry(DATA)).map_err(again)?.is_some() => {
@@ -58,10 +58,10 @@ impl Store {
     }
 
     /// Answers a call that is repeated after a promotion. The snapshot's files, and so its size, are out of reach.
-    fn recall_from_former_primary(&self, id: SnapshotId) -> Result<Taken, Status> {
+    fn recall_from_former_primary(&self, id: SnapshotId) -> Result<TakenSnapshot, Status> {
         if let Some(found) = self.masters_of(&id)?.map(|masters| status(&masters, &id)).transpose()?.flatten()
         {
-            return Ok(Taken { id, created: TimeNs::from_raw(found.created_ns), bytes: 0 });
+            return Ok(TakenSnapshot { id, created: TimeNs::from_raw(found.created_ns), bytes: 0 });
         }
         self.delete_snapshot(&id)?;
         Err(Status::unavailable("the primary has changed before the snapshot was taken"))

@@ -41,14 +41,14 @@ fn matches(pattern: &str, text: &str) -> bool {
 }
 
 /// What a page wants to do.
-pub(super) struct Wish {
+pub(super) struct CorsRequest {
     pub(super) origin: String,
     pub(super) method: String,
     /// Separated by commas.
     pub(super) headers: String,
 }
 
-impl Wish {
+impl CorsRequest {
     fn is_allowed(&self, rule: &CORSRule) -> bool {
         let allows_header =
             |name: &str| rule.allowed_headers.iter().flatten().any(|pattern| matches(pattern, name));
@@ -99,8 +99,9 @@ mod tests {
     fn one_rule_must_allow_all_of_a_request() {
         let rules = [rule("https://*.example.com", "PUT", "X-Amz-*"), rule("*", "GET", "range")];
         let allowed = |origin: &str, method: &str, headers: &str| {
-            let wish = Wish { origin: origin.into(), method: method.into(), headers: headers.into() };
-            wish.granted_by(&rules).map(|headers| headers[header::ACCESS_CONTROL_ALLOW_ORIGIN].clone())
+            let request =
+                CorsRequest { origin: origin.into(), method: method.into(), headers: headers.into() };
+            request.granted_by(&rules).map(|headers| headers[header::ACCESS_CONTROL_ALLOW_ORIGIN].clone())
         };
         assert_eq!(
             allowed("https://a.example.com", "PUT", "x-amz-date, x-amz-acl").unwrap(),

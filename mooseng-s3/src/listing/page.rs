@@ -31,8 +31,10 @@ pub(super) struct Page {
 impl Query<'_> {
     /// Returns the common prefix that stands for a key.
     pub(super) fn group<'k>(&self, key: &'k str) -> Option<&'k str> {
-        let at =
-            key.strip_prefix(self.prefix).filter(|_| !self.delimiter.is_empty())?.find(self.delimiter)?;
+        if self.delimiter.is_empty() {
+            return None;
+        }
+        let at = key.strip_prefix(self.prefix)?.find(self.delimiter)?;
         Some(&key[..self.prefix.len() + at + self.delimiter.len()])
     }
 
@@ -49,7 +51,7 @@ impl Query<'_> {
         }
         let has_more = walk.is_full();
         walk.entries.truncate(self.count);
-        let next = walk.entries.last().filter(|_| has_more).map(|(key, _)| key.clone());
+        let next = if has_more { walk.entries.last().map(|(key, _)| key.clone()) } else { None };
         Ok(Page { entries: walk.entries, next })
     }
 }
@@ -80,7 +82,7 @@ impl Walk<'_> {
     }
 
     fn start_at(&mut self, place: &Place<'_>, base: &str) -> Result<()> {
-        if let Some(marker) = place.occupant()?.filter(|object| object.suits(true)) {
+        if let Some(marker) = place.entry_at_name()?.filter(|object| object.suits(true)) {
             self.add(base, Some(marker));
         }
         match place.parent()? {

@@ -120,8 +120,10 @@ fn copy_slots(call: &Call, upload: &Upload, range: Range<u64>, to: &File, at: u6
 
 fn copy_own(call: &Call, upload: &Upload, part: &Part, to: &File, at: u64) -> Result<()> {
     let opened = Opened::at(call, &Place::new(upload.directory.clone(), &part.name)?)?;
-    let from = opened.file.as_ref().filter(|_| opened.object.label.etag == part.md5());
-    let from = from.ok_or_else(|| s3_error!(InvalidPart, "Part {} has just been replaced.", part.name))?;
+    let from = match &opened.file {
+        Some(file) if opened.object.label.etag == part.md5() => file,
+        _ => return Err(s3_error!(InvalidPart, "Part {} has just been replaced.", part.name).into()),
+    };
     content::splice(call, from, 0..part.length(), to, at)?;
     opened.check_unchanged()
 }
@@ -167,7 +169,7 @@ pub(crate) fn complete(
     let is_requested = |found: &Object| {
         !input.upload_id.is_empty() && found.label.upload == input.upload_id && found.label.etag == etag
     };
-    let finished = || place.occupant().ok()?.filter(is_requested);
+    let finished = || place.entry_at_name().ok()?.filter(is_requested);
     let assembled = finished().map_or_else(|| assemble(call, &place, &find()?, listed), Ok);
     let object = match assembled {
         Ok(object) => object,

@@ -4,7 +4,6 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use anyhow::{Context as _, Result};
@@ -117,24 +116,6 @@ fn seek_data(source: &fs::File, at: u64) -> Option<u64> {
         Err(Errno::NXIO) => None,
         // A file system that cannot tell may have data anywhere.
         Err(_) => Some(at),
-    }
-}
-
-/// The threads that large files may start. Those of the walk would not do: one that waits for a part takes on other
-/// files meanwhile, and could then wait for its own claim.
-pub(super) struct SpareThreads(AtomicUsize);
-
-impl SpareThreads {
-    pub(super) fn new(count: usize) -> Self {
-        Self(count.into())
-    }
-
-    fn take(&self) -> bool {
-        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
-    }
-
-    fn give_back(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 

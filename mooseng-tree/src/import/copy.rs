@@ -46,7 +46,9 @@ impl Visitor for Copy {
         {
             clear(job, item)?;
         }
-        if let Some(copy) = item.copy.filter(|_| !item.has_own_copy()) {
+        if let Some(copy) = item.copy
+            && !item.has_own_copy()
+        {
             job.state.put(Table::Owners, &copy.inode.raw().to_be_bytes(), &item.stat.ino())?;
         }
         let copy = match source {

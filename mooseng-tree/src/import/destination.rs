@@ -117,7 +117,10 @@ impl Destination {
 
     /// Returns the free space, as `df` shows it.
     pub(super) fn available(&self) -> Result<u64> {
-        let existing = self.path.parent().filter(|_| self.tree.is_none()).unwrap_or(&self.path);
+        let existing = match self.path.parent() {
+            Some(parent) if self.tree.is_none() => parent,
+            _ => &self.path,
+        };
         Ok(self.cluster.stats(existing)?.free_bytes)
     }
 

@@ -15,13 +15,13 @@ use parking_lot::Mutex;
 
 use super::Options;
 use super::classes::{Classes, Transfer};
-use super::content::SpareThreads;
 use super::destination::Destination;
 use super::exclude::Excluded;
 use super::item::{self, Item};
 use super::moosefs::MooseFs;
 use super::neighbours::Neighbours;
 use super::report::Report;
+use super::spare_threads::SpareThreads;
 use super::state::{Record, State, as_bytes, as_path};
 use crate::claims::Claims;
 use crate::error::Interrupted;

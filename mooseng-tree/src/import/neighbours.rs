@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use mooseng_admin::escape;
 use mooseng_client::filesystem::Metadata;
 
-use super::job::Job;
+use super::options::Options;
 use super::state::State;
 
 /// A file beside each import's database, which is locked while that import runs.
@@ -45,31 +45,35 @@ impl Neighbours {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-}
 
-/// Must precede each change in the copy at `path`. Only `--force` takes a tree over from another import.
-pub(super) fn check(job: &Job<'_>, path: &Path, copy: &Metadata) -> Result<()> {
-    let wanted = copy.is_dir().then(|| identity(copy));
-    for (file, _) in job.neighbours.0.iter().filter(|(_, record)| Some(record) == wanted.as_ref()) {
-        ensure!(
-            job.options.force,
-            "its copy was imported by itself, and is left alone: add --exclude '/{}', or use --force",
-            pattern(path)
-        );
-        if !job.options.dry_run && file.exists() {
-            fs::remove_file(file).with_context(|| escape::path(file))?;
+    /// Must precede each change in the copy at `path`. Only `--force` takes a tree over from another import.
+    pub(super) fn check(&self, options: &Options, path: &Path, copy: &Metadata) -> Result<()> {
+        let wanted = copy.is_dir().then(|| identity(copy));
+        for (file, _) in self.0.iter().filter(|(_, record)| Some(record) == wanted.as_ref()) {
+            ensure!(
+                options.force,
+                "its copy was imported by itself, and is left alone: add --exclude '/{}', or use --force",
+                pattern(path)
+            );
+            if !options.dry_run && file.exists() {
+                fs::remove_file(file).with_context(|| escape::path(file))?;
+            }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Returns the pattern that matches exactly this path.
 fn pattern(path: &Path) -> String {
     let text = path.strip_prefix(".").unwrap_or(path).to_string_lossy();
-    let escaped = text
-        .chars()
-        .flat_map(|character| "\\*?[".contains(character).then_some('\\').into_iter().chain([character]));
-    escaped.collect()
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if "\\*?[".contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
 }
 
 /// Records the destination of a pass that begins.

@@ -12,7 +12,7 @@ use super::destination::if_found;
 use super::item::Level;
 use super::job::Job;
 use super::state::{Table, as_bytes, as_path};
-use super::{attributes, neighbours, pairing};
+use super::{attributes, pairing};
 
 /// Examines a directory in which `present` entries are known to be copies.
 pub(super) fn find(job: &Job<'_>, level: &Level, present: u64, verifies: bool) -> Result<()> {
@@ -104,7 +104,7 @@ pub(super) fn remove(job: &Job<'_>, fs: &FileSystem, path: &Path, copy: &Metadat
     if !copy.is_dir() {
         return Ok(fs.remove_file(name).map(|()| true)?);
     }
-    neighbours::check(job, path, copy)?;
+    job.neighbours.check(job.options, path, copy)?;
     ensure!(copy.inode.cell() == fs.metadata(".")?.inode.cell(), "it has another cell");
     attributes::make_writable(fs, name, copy)?;
     let inner = fs.with_root(name)?;

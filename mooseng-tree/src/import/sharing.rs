@@ -19,7 +19,7 @@ const CHANGED_HOLDERS_MAX: usize = 8;
 
 /// Where the copy of a source inode has a chunk.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Holder {
+struct ChunkLocation {
     #[prost(uint64, tag = "1")]
     source: u64,
     #[prost(uint64, tag = "2")]
@@ -30,13 +30,13 @@ struct Holder {
 }
 
 /// A range that another copy probably has, from an offset on.
-struct Offer {
+struct SharedRange {
     record: Record,
     from: u64,
     range: Range<u64>,
 }
 
-impl Offer {
+impl SharedRange {
     /// Whether `next` follows it directly, in both files.
     fn is_continued_by(&self, next: &Self) -> bool {
         self.record == next.record
@@ -56,7 +56,7 @@ pub(super) fn register(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
         job.state.put(
             Table::Chunks,
             &[&key(chunk)[..], &source.to_be_bytes()].concat(),
-            &Holder { source, offset: chunk.offset, pass: job.pass },
+            &ChunkLocation { source, offset: chunk.offset, pass: job.pass },
         )
     })
 }
@@ -64,9 +64,9 @@ pub(super) fn register(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
 /// Finds a copy other than the inode `own` that has a chunk, and forgets the holders that have lapsed.
 ///
 /// A copy whose source has changed is the last choice, because another thread of this pass may be overwriting it.
-fn find(job: &Job<'_>, item: &Item<'_>, chunk: &Chunk, own: u64) -> Result<Option<Offer>> {
+fn find(job: &Job<'_>, item: &Item<'_>, chunk: &Chunk, own: u64) -> Result<Option<SharedRange>> {
     let mut changed = Vec::new();
-    for row in job.state.scan::<Holder>(Table::Chunks, &key(chunk)) {
+    for row in job.state.scan::<ChunkLocation>(Table::Chunks, &key(chunk)) {
         let (key, holder) = row?;
         let exists = |record: &Record| {
             job.destination.find(as_path(&record.path)).is_some_and(|copy| copy.inode.raw() == record.inode)
@@ -74,8 +74,11 @@ fn find(job: &Job<'_>, item: &Item<'_>, chunk: &Chunk, own: u64) -> Result<Optio
         match job.state.record(holder.source)?.filter(|record| record.pass == holder.pass && exists(record)) {
             Some(record) if record.inode == own => {}
             Some(record) => {
-                let offer =
-                    Offer { record, from: holder.offset, range: chunk.offset..chunk.offset + chunk.length };
+                let offer = SharedRange {
+                    record,
+                    from: holder.offset,
+                    range: chunk.offset..chunk.offset + chunk.length,
+                };
                 if unchanged_source(job, item, &offer.record).is_some() {
                     return Ok(Some(offer));
                 }
@@ -99,7 +102,7 @@ fn unchanged_source(job: &Job<'_>, item: &Item<'_>, record: &Record) -> Option<M
 }
 
 /// Returns the offers for the copy with the inode number `own`, by ascending range.
-fn offers(job: &Job<'_>, item: &Item<'_>, own: u64) -> Result<Vec<Offer>> {
+fn offers(job: &Job<'_>, item: &Item<'_>, own: u64) -> Result<Vec<SharedRange>> {
     let Some(chunks) = &item.moosefs.chunks else {
         let is_alike = |record: &Record| {
             job.destination.find(as_path(&record.path)).is_some_and(|copy| {
@@ -109,14 +112,14 @@ fn offers(job: &Job<'_>, item: &Item<'_>, own: u64) -> Result<Vec<Offer>> {
         };
         let renamed = item.record.clone().filter(|record| record.inode != own && is_alike(record));
         return Ok(renamed
-            .map(|record| Offer { record, from: 0, range: 0..item.stat.len() })
+            .map(|record| SharedRange { record, from: 0, range: 0..item.stat.len() })
             .into_iter()
             .collect());
     };
-    let mut offers: Vec<Offer> = Vec::new();
+    let mut offers: Vec<SharedRange> = Vec::new();
     for chunk in chunks {
         // A copy that is being updated keeps the chunks that it has.
-        let held: Option<Holder> =
+        let held: Option<ChunkLocation> =
             job.state.get(Table::Chunks, &[&key(chunk)[..], &item.stat.ino().to_be_bytes()].concat())?;
         if held
             .zip(item.record.as_ref())
@@ -146,7 +149,7 @@ pub(super) fn share(job: &Job<'_>, item: &Item<'_>, copy: &File) -> Result<Vec<R
     let mut equal = Vec::new();
     let own_class = fs.class(copy)?;
     let mut class = own_class.clone();
-    for Offer { record, from, range } in offers {
+    for SharedRange { record, from, range } in offers {
         let Ok(donor) = fs.open(as_path(&record.path)) else { continue };
         if donor.metadata()?.inode.cell() != copy.metadata()?.inode.cell() {
             job.report.omit("the sharing of data between cells", Some(&item.shown()));

@@ -10,7 +10,6 @@ use super::destination::if_found;
 use super::item::{Item, Level};
 use super::job::Job;
 use super::moosefs::{Description, Subject, Values};
-use super::neighbours;
 use super::{attributes, pairing, prune};
 use crate::attributes::Xattrs;
 use crate::claims::Key;
@@ -67,15 +66,16 @@ impl<V: Visitor> Walk<'_, V> {
         self.job.report.count(|totals| totals.objects += skipped);
         let descriptions = self.describe(level, uniform, &due);
         let visit = |(mut item, description): (Item<'_>, Result<Description>)| {
-            let visited = self.job.check().and(description).and_then(|description| {
-                item.moosefs = description;
+            let visited = self.job.check().and_then(|()| {
+                item.moosefs = description?;
                 match item.stat.is_dir() {
                     true => self.visitor.directory(self.job, &mut item, &|item| self.descend(item)),
                     false => self.job.claims.with(&item.keys(), || self.visitor.leaf(self.job, &mut item)),
                 }
             });
             self.job.report.count(|totals| totals.objects += 1);
-            self.unless_failed(level, &item.name, Some(item.stat.ino()), visited).and(item.copy)
+            self.unless_failed(level, &item.name, Some(item.stat.ino()), visited)?;
+            item.copy
         };
         skipped + due.into_par_iter().zip(descriptions).with_max_len(1).filter_map(visit).count() as u64
     }
@@ -120,7 +120,7 @@ impl<V: Visitor> Walk<'_, V> {
         let is_reserved = copy.is_some_and(|copy| is_in_snapshot(copy.inode.raw()));
         ensure!(!is_reserved, "the destination shows its snapshots under this name: rename it");
         if let Some(copy) = &copy {
-            neighbours::check(job, &level.path.join(name), copy)?;
+            job.neighbours.check(job.options, &level.path.join(name), copy)?;
         }
         let acls = if job.hides_acls { attributes::acls(&source, &stat)? } else { Xattrs::new() };
         job.claims.with(&[Key::Inode(stat.ino())], || {

@@ -1,27 +1,20 @@
 //! `mooseng cell create` and `mooseng cell remove`. Each logs a request, and then waits for the masters to complete it.
 
-use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
 use mooseng_types::CellId;
 use serde::Serialize;
 
+use super::removal::{RemoveArgs, confirm};
+use super::request::{master_numbers, wait_while};
+use super::rounds::RoundSettings;
 use super::shared;
 use super::show::{Summary, path_of};
-use crate::admin::{self, Cells, Masters};
-use crate::command::mirror::Settings;
-use crate::exit::Exit;
-use crate::output::Progress;
+use crate::admin::{self, Cells};
 use crate::{Target, output};
-
-/// How long the masters get to complete a change.
-const TIMEOUT: Duration = Duration::from_secs(70);
-const POLL_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
@@ -37,7 +30,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "REGION", value_delimiter = ',', requires = "shared")]
     regions: Vec<String>,
     #[command(flatten)]
-    settings: Settings,
+    settings: RoundSettings,
     /// The voters, by name or number [default: up to three masters of the region]
     #[arg(long, value_name = "MASTER", value_delimiter = ',')]
     masters: Vec<String>,
@@ -47,29 +40,6 @@ pub(crate) struct CreateArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-}
-
-#[derive(Debug, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "command line flags")]
-pub(crate) struct RemoveArgs {
-    /// The cell's number or its directory, on a mount or from the file system root
-    #[arg(value_name = "CELL")]
-    pub(super) which: PathBuf,
-    /// Remove only this region's member of a shared directory, once another member has its changes
-    #[arg(long)]
-    pub(super) region: Option<String>,
-    /// Destroy the cell even if it has no leader, or files or changes that no other cell has
-    #[arg(long)]
-    pub(super) force: bool,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    pub(super) yes: bool,
-    /// Check the request, without changing anything
-    #[arg(long)]
-    pub(super) dry_run: bool,
-    /// Print JSON
-    #[arg(long)]
-    pub(super) json: bool,
 }
 
 #[derive(Serialize)]
@@ -129,40 +99,10 @@ fn namespace_path(cells: &Cells, typed: &Path) -> anyhow::Result<Vec<u8>> {
     admin::from_root(cells, typed)
 }
 
-pub(crate) fn master_numbers(masters: &Masters, words: &[String]) -> anyhow::Result<Vec<u64>> {
-    if words.is_empty() {
-        return Ok(Vec::new());
-    }
-    let status = admin::cluster_status(masters)?;
-    let number = |word: &String| {
-        let master = status.find(&status.master_word(word.trim())?);
-        Ok(master.with_context(|| format!("no master is called {word:?}: see `mooseng cluster status`"))?.id)
-    };
-    words.iter().map(number).collect()
-}
-
-/// Waits until a cell has left a phase, or for [`TIMEOUT`]. Returns the cell, or `None` if it is gone.
-pub(crate) fn wait_while(
-    masters: &Masters,
-    cell: u32,
-    phase: pb::CellPhase,
-) -> anyhow::Result<Option<pb::CellInfo>> {
-    let clock = SystemClock::default();
-    let _progress = Progress::new("waiting for the cell's masters", "");
-    loop {
-        let map = admin::call_leader(masters, &pb::ListCellsRequest { current: true })?;
-        let info = map.cells.into_iter().find(|info| info.cell == cell);
-        if info.as_ref().is_none_or(|info| info.phase() != phase) || clock.monotonic() >= TIMEOUT {
-            return Ok(info);
-        }
-        clock.sleep(POLL_EVERY);
-    }
-}
-
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
     if args.which.to_str().is_none_or(|word| word.parse::<u16>().is_err()) {
-        admin::Namesake::Note.check(&args.which)?;
+        admin::OnLocalPath::Note.check(&args.which)?;
     }
     if let Some((junction, members)) = shared::selected(&cells, args)? {
         return shared::remove(&cells, junction, &members, args);
@@ -213,20 +153,4 @@ fn exactly<'a>(cells: &'a Cells, word: &Path) -> anyhow::Result<&'a pb::CellInfo
         );
     }
     Ok(info)
-}
-
-pub(crate) fn confirm(cell: &Summary) -> anyhow::Result<()> {
-    ask(&format!("{} with {}", cell.title(), cell.contents()))
-}
-
-/// Asks whether to destroy something.
-pub(super) fn ask(what: &str) -> anyhow::Result<()> {
-    if !std::io::stdin().is_terminal() {
-        return Err(Exit::Usage.error(anyhow!("--force destroys {what}: confirm with --yes")));
-    }
-    output::note(&format!("destroy {what}? This cannot be undone. [y/N]"));
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was removed");
-    Ok(())
 }

@@ -9,10 +9,11 @@ use mooseng_protocol::pb;
 use mooseng_types::CellId;
 use serde::Serialize;
 
-use super::change::{RemoveArgs, ask, master_numbers, wait_while};
+use super::removal::{RemoveArgs, ask};
+use super::request::{master_numbers, wait_while};
+use super::rounds::RoundSettings;
 use super::show::Summary;
 use crate::admin::{self, Cells, Masters};
-use crate::command::mirror::Settings;
 use crate::{Target, output};
 
 #[derive(Debug, Args)]
@@ -26,7 +27,7 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "MASTER", value_delimiter = ',')]
     masters: Vec<String>,
     #[command(flatten)]
-    settings: Settings,
+    settings: RoundSettings,
     /// Check the request and show the voters, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -96,8 +97,10 @@ fn activated(masters: &Masters, path: &[u8], new: &pb::CellInfo) -> anyhow::Resu
 
 pub(super) fn create(masters: &Masters, request: &pb::CreateCellRequest, json: bool) -> anyhow::Result<()> {
     let pb::ChangeCellsReply { mut cells, notes } = admin::call_leader(masters, request)?;
-    for cell in cells.iter_mut().filter(|_| !request.dry_run) {
-        *cell = activated(masters, &request.path, cell)?;
+    if !request.dry_run {
+        for cell in &mut cells {
+            *cell = activated(masters, &request.path, cell)?;
+        }
     }
     Outcome { path: &request.path, cells: &cells, notes: &notes, dry_run: request.dry_run }
         .print_created(json)
@@ -222,10 +225,12 @@ pub(super) fn remove(
             format!("{} with its trash and the changes that no other member has", title(path, first))
         })?;
     }
-    for info in order.into_iter().filter(|_| !args.dry_run) {
-        admin::call_leader(&masters, &request(info, false))?;
-        if let Some(left) = wait_while(&masters, info.cell, pb::CellPhase::Removing)? {
-            bail!(why_kept(cells, path, &left)?);
+    if !args.dry_run {
+        for info in order {
+            admin::call_leader(&masters, &request(info, false))?;
+            if let Some(left) = wait_while(&masters, info.cell, pb::CellPhase::Removing)? {
+                bail!(why_kept(cells, path, &left)?);
+            }
         }
     }
     let notes =

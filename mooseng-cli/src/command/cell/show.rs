@@ -119,7 +119,7 @@ impl Summary {
     fn in_map(map: &pb::CellMap, info: &pb::CellInfo) -> Self {
         let shared = Sharing::of(map, info);
         Self {
-            replication: Replication::of(map, info).filter(|_| shared.is_none()),
+            replication: if shared.is_none() { Replication::of(map, info) } else { None },
             shared,
             ..Self::new(path_of(map, info), info)
         }

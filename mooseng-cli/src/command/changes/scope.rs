@@ -11,7 +11,7 @@ use mooseng_types::CellId;
 
 use super::feed::{Feed, Origin, Source};
 use crate::Target;
-use crate::admin::{self, Cells, Namesake, paths};
+use crate::admin::{self, Cells, OnLocalPath, paths};
 
 /// The wanted part of the file system.
 pub(super) enum Scope<'a> {
@@ -37,7 +37,7 @@ impl<'a> Scope<'a> {
             return Ok(Self::Mount { point, path });
         }
         let Some(typed) = typed else { return Ok(Self::Cluster { target, path: b"/".to_vec() }) };
-        Namesake::Note.check(&typed)?;
+        OnLocalPath::Note.check(&typed)?;
         let cells = Cells::open(target)?;
         // A mount would wait for a silent cell.
         let real = if cells.silent_below(&typed).is_ok() { paths::resolved(&typed)? } else { typed };

@@ -127,7 +127,7 @@ fn pages(masters: &Masters, server: &Server) -> impl Iterator<Item = anyhow::Res
             Ok(reply) => reply,
             Err(error) => return Some(Err(error)),
         };
-        let last = reply.copies.last().filter(|_| reply.more);
+        let last = if reply.more { reply.copies.last() } else { None };
         next = last.map(|last| pb::ListQuarantineRequest { after: Some(last.clone()), limit: 0 });
         let copy = |copy: pb::QuarantinedCopy| QuarantinedCopy {
             schema: 1,

@@ -10,7 +10,8 @@ use mooseng_protocol::pb;
 use mooseng_types::{CLASSES_MAX, FormatVersion};
 use serde::Serialize;
 
-use super::exchange::{Classes, Definition};
+use super::definition::Definition;
+use super::exchange::Classes;
 use super::list::fetch_classes;
 use super::put::{PutOptions, send};
 use crate::Target;

@@ -10,7 +10,7 @@ use mooseng_types::class::derived;
 use mooseng_types::size;
 use serde::Serialize;
 
-use super::exchange::Definition;
+use super::definition::Definition;
 use super::list::fetch_classes;
 use super::view::Class;
 use crate::admin::{self, Masters};

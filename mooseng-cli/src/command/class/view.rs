@@ -3,7 +3,7 @@
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-use super::exchange::Definition;
+use super::definition::Definition;
 use crate::output;
 
 /// A class.

@@ -230,7 +230,9 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
     let masters = admin::with_discovered(masters, &status);
     let master = status.master_word(&args.name)?;
     let leads = status.leader().zip(status.find(&master)).filter(|(leader, named)| leader.id == named.id);
-    if let Some((leader, _)) = leads.filter(|_| args.transfer) {
+    if let Some((leader, _)) = leads
+        && args.transfer
+    {
         let name = leader.name.clone();
         let (to, took) = transfer_leadership(&masters, "", args.dry_run)?;
         if args.dry_run {

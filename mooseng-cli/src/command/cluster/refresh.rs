@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use crate::admin::provision;
 use crate::exit::Exit;
-use crate::machine::setup::master_addresses;
+use crate::machine::master_list::master_addresses;
 use crate::machine::{Machine, edit, files};
 use crate::{Target, admin, output};
 
@@ -65,7 +65,9 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
         let old = text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {shown}"))?;
         let new = edit::with_members(&old, role, &peers, &detours)
             .with_context(|| format!("set the masters in {shown} by hand"))?;
-        changes.extend((new != old).then_some((path, new)));
+        if new != old {
+            changes.push((path, new));
+        }
     }
     for (path, text) in &changes {
         files::replace(path, text)?;
@@ -79,7 +81,9 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
             changed.push(machine.authorities());
         }
 
-        changed.extend(provision::renew_client(&client, &addresses)?.then_some(client));
+        if provision::renew_client(&client, &addresses)? {
+            changed.push(client);
+        }
     }
     let refreshed = Refreshed {
         masters: addresses,

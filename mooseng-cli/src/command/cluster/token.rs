@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use crate::admin::{self, ClusterStatus, Masters};
 use crate::command::node::{self, NodeRole};
+use crate::machine::GATEWAY;
 use crate::{Target, output, units};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(3600);
@@ -87,7 +88,7 @@ struct Listing {
 
 impl From<pb::JoinTokenStatus> for TokenStatus {
     fn from(status: pb::JoinTokenStatus) -> Self {
-        let gateway = (status.export == s3::GATEWAY_TOKEN).then_some(crate::machine::gateway::NAME);
+        let gateway = (status.export == s3::GATEWAY_TOKEN).then_some(GATEWAY);
         Self {
             id: format!("{:016x}", status.id),
             roles: Roles::from_wire(&status.roles)
@@ -139,7 +140,7 @@ pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode>
                     if args.uses == 1 { "one machine".into() } else { format!("{} machines", args.uses) };
                 let mut roles = new.status.roles;
                 if args.role.contains(&NodeRole::S3) && export == 0 {
-                    roles.push(crate::machine::gateway::NAME);
+                    roles.push(GATEWAY);
                 }
                 output::note(&format!(
                     "within {}, {who} can run {}",

@@ -45,7 +45,7 @@ struct Resolved<'a> {
 
 pub(super) fn run(target: &Target, args: &ResolveArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
-    admin::Namesake::Note.check(&args.path)?;
+    admin::OnLocalPath::Note.check(&args.path)?;
     let path = Located::new(&cells, &args.path)?;
     let junction = cells.junction_at(&path.full).filter(|junction| is_shared(junction));
     let junction = junction.ok_or_else(|| {

@@ -80,9 +80,12 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
         bundle.missed(&format!("the state of {}", master.name), "it does not reply");
     }
     let masters: Vec<&str> = replied.iter().map(|master| master.address.as_str()).collect();
-    let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
+    let in_data = match &target.data {
+        Some(data) if target.master.is_empty() && target.cert_file.is_none() => Some(data.join(ADMIN_KEY)),
+        _ => None,
+    };
     let program = std::env::current_exe()?;
-    let key_file = target.key_file.clone().or(in_data.filter(|_| target.cert_file.is_none()));
+    let key_file = target.key_file.clone().or(in_data);
     let query = |words: &str| {
         let mut command = Command::new(&program);
         command.args(words.split(' ')).arg("--json").env("MOOSENG_MASTER", masters.join(","));

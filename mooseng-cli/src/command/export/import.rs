@@ -19,7 +19,7 @@ use mooseng_types::export::{EXPORT_NETWORKS_TOTAL_MAX, EXPORTS_MAX};
 use mooseng_types::{Export, ExportId};
 use serde::Serialize;
 
-use self::parse::Remark;
+use self::parse::Diagnostic;
 use self::plan::Planned;
 use super::directory::{self, State};
 use super::view::{self, View};
@@ -51,7 +51,7 @@ pub(crate) struct ImportArgs {
 struct Report<'a> {
     dry_run: bool,
     exports: Vec<Imported<'a>>,
-    warnings: &'a [Remark],
+    warnings: &'a [Diagnostic],
     /// The exports of the cluster that the file does not describe. They stay.
     other_exports: &'a [&'a str],
 }
@@ -120,7 +120,9 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
         return output::json(&report);
     }
     print(&report, &planned);
-    if let Some(first) = files.first().filter(|_| !args.dry_run) {
+    if let Some(first) = files.first()
+        && !args.dry_run
+    {
         output::line(&format!(
             "copy each credential to its clients, and mount as in: {}",
             put::mount_command(&masters, first)
@@ -133,7 +135,7 @@ fn new_exports(planned: &[Planned]) -> impl Iterator<Item = &Export> {
     planned.iter().map(|entry| &entry.export).filter(|export| export.id == ExportId::NEW)
 }
 
-fn refusal(file: &str, errors: &[Remark]) -> anyhow::Error {
+fn refusal(file: &str, errors: &[Diagnostic]) -> anyhow::Error {
     let lines: Vec<String> = errors
         .iter()
         .take(ERRORS_MAX)
@@ -170,7 +172,7 @@ fn check_directories(
             Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),
             Err(error) => {
                 let message = format!("{error:#}: create the directory, or remove the line");
-                errors.push(Remark { line: entry.lines[0], message });
+                errors.push(Diagnostic { line: entry.lines[0], message });
             }
         }
     }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::objects::{Object, Stat};
 use super::source::{self, Source};
-use crate::admin::{self, Cells, Chunk, Masters, Namesake, Transport, paths};
+use crate::admin::{self, Cells, Chunk, Masters, OnLocalPath, Transport, paths};
 use crate::exit::Exit;
 use crate::{Target, output};
 
@@ -63,15 +63,15 @@ impl<'a> Access<'a> {
     /// Finds the object at a typed path, in order to change it. Fails instead of waiting if its cell is known not to
     /// answer. It does not follow a final symbolic link.
     pub(crate) fn object(&self, typed: &Path) -> anyhow::Result<Object> {
-        self.resolve(typed, Namesake::Refuse)
+        self.resolve(typed, OnLocalPath::Refuse)
     }
 
     /// The same for a command that only reads.
     pub(crate) fn object_to_read(&self, typed: &Path) -> anyhow::Result<Object> {
-        self.resolve(typed, Namesake::Note)
+        self.resolve(typed, OnLocalPath::Note)
     }
 
-    pub(crate) fn resolve(&self, typed: &Path, namesake: Namesake) -> anyhow::Result<Object> {
+    pub(crate) fn resolve(&self, typed: &Path, namesake: OnLocalPath) -> anyhow::Result<Object> {
         let Some(path) = paths::rooted(typed) else {
             self.refuse_silent(typed)?;
             return Object::at(typed);
@@ -130,7 +130,7 @@ impl<'a> Access<'a> {
 
     /// Returns the map if the command line names the cluster, or if the command has needed it.
     fn known_cells(&self) -> Option<&Cells> {
-        (self.is_named() || self.cells.get().is_some()).then(|| self.cells().ok()).flatten()
+        if self.is_named() || self.cells.get().is_some() { self.cells().ok() } else { None }
     }
 
     fn refuse_silent(&self, local: &Path) -> anyhow::Result<()> {

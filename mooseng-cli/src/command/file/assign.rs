@@ -131,7 +131,8 @@ impl<'a> Assignment<'a> {
             return Ok((name, changed));
         }
         if let Err(error) = self.access.set_class(object, &name, false) {
-            return self.access.set_class(object, &former, false).and(Err(error));
+            self.access.set_class(object, &former, false)?;
+            return Err(error);
         }
         let changed = u32::from(name != former);
         Ok((name, changed))

@@ -23,7 +23,8 @@ pub(super) fn led_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
     let no_leader =
         || Exit::NoLeader.error(anyhow!("{} has no leader: see `mooseng status`", masters.cell_name()));
     poll(ELECTION_MAX, || {
-        Some(admin::quick_status(masters)?).filter(|status| status.leader().is_some()).ok_or_else(no_leader)
+        let status = admin::quick_status(masters)?;
+        if status.leader().is_some() { Ok(status) } else { Err(no_leader()) }
     })
 }
 

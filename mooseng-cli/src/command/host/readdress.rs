@@ -21,10 +21,11 @@ use super::poll;
 use crate::admin::{self, Masters};
 use crate::command::node::addresses::{FurtherArgs, check_announced};
 use crate::command::node::usage;
+use crate::machine::GATEWAY;
 use crate::machine::location::{self, FurtherAddresses, Location};
 use crate::machine::service::Service;
 use crate::machine::setup::Setup;
-use crate::machine::{Machine, edit, files, gateway};
+use crate::machine::{Machine, edit, files};
 use crate::{Target, output, units};
 
 #[derive(Debug, Args)]
@@ -287,11 +288,10 @@ impl Host {
     }
 
     fn client(&self, target: &Target) -> anyhow::Result<Masters> {
-        let own = self
-            .daemons
-            .get(&Role::Master)
-            .map(|daemon| daemon.announced.to_string())
-            .filter(|_| self.masters.is_empty());
+        let own = match self.daemons.get(&Role::Master) {
+            Some(daemon) if self.masters.is_empty() => Some(daemon.announced.to_string()),
+            _ => None,
+        };
         admin::masters(&Target {
             master: self.masters.iter().cloned().chain(own).collect(),
             ..target.clone()
@@ -329,7 +329,7 @@ impl Host {
             .daemons
             .iter()
             .map(|(role, daemon)| (role.name(), daemon))
-            .chain(self.gateway.iter().map(|gateway| (gateway::NAME, gateway)));
+            .chain(self.gateway.iter().map(|gateway| (GATEWAY, gateway)));
         let daemons = daemons.map(|(name, daemon)| (name, daemon.announced.to_string())).collect();
         let further_servers = self.further_servers()?;
         let report = Report { masters: self.masters, daemons, serving };
@@ -392,8 +392,8 @@ impl Host {
         }
         machine.remember(&self.masters)?;
         // The gateway's transfers need the other daemons.
-        if let Some(_) = &self.gateway {
-            Service::stop(machine, gateway::NAME)?;
+        if self.gateway.is_some() {
+            Service::stop(machine, GATEWAY)?;
         }
         for role in self.daemons.keys() {
             Service::stop(machine, role.name())?;

@@ -20,6 +20,7 @@ use crate::admin::{self, Cells, Masters};
 use crate::command::cluster::members::transfer_leadership;
 use crate::command::confirm::confirm;
 use crate::command::server::drain;
+use crate::machine::GATEWAY;
 use crate::machine::Machine;
 use crate::machine::service::Service;
 use crate::{Target, output};
@@ -176,7 +177,7 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
     // The drain may have taken hours.
     checks::check_mounts(&root, host)?;
     if local.contains(&Role::Client) {
-        Service::disable(&Machine::this(), crate::machine::gateway::NAME)?;
+        Service::disable(&Machine::this(), GATEWAY)?;
     }
     cut_off(&root, Role::Client)?;
     cut_off(&root, Role::Chunkserver)?;
@@ -184,8 +185,10 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
         // The leader refuses until the server counts as down. Without TLS, only its operator can bring that about.
         poll(SETTLE_MAX, || admin::call_leader(&root, &pb::ForgetServerRequest { server: server.id }))?;
     }
-    for cell in cells.covered().into_iter().rev().filter(|_| host.with_role(Role::Master).next().is_some()) {
-        poll(SETTLE_MAX, || remove_masters(&cells.masters(cell), host))?;
+    if host.with_role(Role::Master).next().is_some() {
+        for cell in cells.covered().into_iter().rev() {
+            poll(SETTLE_MAX, || remove_masters(&cells.masters(cell), host))?;
+        }
     }
     root.addresses.retain(|address| host.daemons.iter().all(|daemon| daemon.address != *address));
     cut_off(&root, Role::Master)

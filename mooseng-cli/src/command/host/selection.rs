@@ -60,7 +60,10 @@ impl Daemon {
             let default = name
                 .rsplit_once('-')
                 .filter(|(_, end)| end.len() == 6 && u32::from_str_radix(end, 16).is_ok());
-            let host = default.filter(|_| seen.host.is_empty()).map_or(seen.host, |(host, _)| host.into());
+            let host = match default {
+                Some((host, _)) if seen.host.is_empty() => host.into(),
+                _ => seen.host,
+            };
             let certificate = hex(&seen.certificate);
             let own = certificates.iter().find(|known| known.id == certificate && known.name != *name);
             let joined_as = own

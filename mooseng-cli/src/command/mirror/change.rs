@@ -8,35 +8,37 @@ use mooseng_protocol::pb;
 use mooseng_types::{CellId, time};
 use serde::Serialize;
 
-use super::{Settings, Which, junction_at, shown};
+use super::{MirrorArgs, junction_at, shown};
 use crate::admin::{self, Cells};
-use crate::command::cell::change::{confirm, master_numbers, wait_while};
+use crate::command::cell::removal::confirm;
+use crate::command::cell::request::{master_numbers, wait_while};
+use crate::command::cell::rounds::RoundSettings;
 use crate::command::cell::show::Summary;
 use crate::{Target, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
     #[command(flatten)]
-    which: Which,
+    which: MirrorArgs,
     /// The voters, by name or number [default: up to three masters of the region]
     #[arg(long, value_name = "MASTER", value_delimiter = ',')]
     masters: Vec<String>,
     #[command(flatten)]
-    settings: Settings,
+    settings: RoundSettings,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
     #[command(flatten)]
-    which: Which,
+    which: MirrorArgs,
     #[command(flatten)]
-    settings: Settings,
+    settings: RoundSettings,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
-    which: Which,
+    which: MirrorArgs,
     /// Destroy the mirror even if it or the primary does not answer, or if it has files in lost+found
     #[arg(long)]
     force: bool,
@@ -58,7 +60,7 @@ struct Changed<'a> {
 
 /// Prints the result. `done` completes a sentence about the mirror.
 fn print(
-    which: &Which,
+    which: &MirrorArgs,
     junction: &pb::Junction,
     info: &pb::CellInfo,
     notes: &[String],

@@ -10,7 +10,7 @@ use mooseng_protocol::pb;
 use mooseng_types::{CellId, TimeNs, time};
 use serde::Serialize;
 
-use super::{Which, shown};
+use super::{MirrorArgs, shown};
 use crate::admin::{self, Cells, Masters};
 use crate::command::snapshot::schedule;
 use crate::exit::Exit;
@@ -24,7 +24,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 #[derive(Debug, Args)]
 pub(crate) struct PromoteArgs {
     #[command(flatten)]
-    which: Which,
+    which: MirrorArgs,
     /// Promote without the primary. Changes after the mirror's recovery point stay behind in the old primary
     #[arg(long)]
     force: bool,

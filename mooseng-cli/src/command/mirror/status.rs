@@ -80,7 +80,7 @@ impl Row {
             generation: junction.generation,
             complete: role.map_or(mirror.is_none(), |role| role.has_data),
             report_age_ms: cell.report_age_ms,
-            phase: health::leading_report(cell).and(status).map(phase),
+            phase: if health::leading_report(cell).is_some() { status.map(phase) } else { None },
             full_round: last.full,
             records_done: last.records_done,
             bytes_done: last.bytes_done,

@@ -101,9 +101,9 @@ fn sources(cells: &Cells, path: &Path) -> anyhow::Result<Vec<CellId>> {
     let own = cell_of(path)?;
     let mut found = Vec::new();
     if let Some(junction) = cells.junction(own) {
-        found.extend(
-            Some(junction).filter(is_replicated).map(|junction| source(junction, || Ok(own))).transpose()?,
-        );
+        if is_replicated(&junction) {
+            found.push(source(junction, || Ok(own))?);
+        }
     } else {
         let above = admin::from_root(cells, path)?;
         for junction in cells.map.junctions.iter().filter(is_replicated) {

@@ -103,7 +103,9 @@ pub(super) fn select_cluster(target: &Target, source: &mut String) -> anyhow::Re
     let mut options = Vec::new();
     if source.starts_with(":/") && !target.master.is_empty() {
         source.insert_str(0, &target.master.join(","));
-    } else if let Some(data) = target.data.as_ref().filter(|_| source.starts_with(":/")) {
+    } else if let Some(data) = &target.data
+        && source.starts_with(":/")
+    {
         source.insert_str(0, &admin::known_masters(target)?.join(","));
         options.push(format!("config=/dev/null,client_key_file={}", data.join(layout::CLIENT_KEY).display()));
     }

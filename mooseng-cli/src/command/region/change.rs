@@ -214,7 +214,10 @@ fn listed(masters: &Masters) -> anyhow::Result<BTreeSet<String>> {
 fn resolve(known: &BTreeSet<String>, typed: &str) -> Option<String> {
     let typed = typed.trim();
     let mut similar = known.iter().filter(|name| name.eq_ignore_ascii_case(typed));
-    known.get(typed).or_else(|| similar.next().filter(|_| similar.next().is_none())).cloned()
+    match (known.get(typed), similar.next(), similar.next()) {
+        (Some(name), ..) | (None, Some(name), None) => Some(name.clone()),
+        _ => None,
+    }
 }
 
 fn find(known: &BTreeSet<String>, typed: &str) -> anyhow::Result<String> {

@@ -131,7 +131,9 @@ pub(super) fn describe_state(status: &RegionStatus) -> String {
         .regions
         .iter()
         .find(|region| region.holds_data && region.servers > 0 && region.servers_up == 0);
-    if let Some(region) = silent.filter(|_| status.degraded.is_none()) {
+    if let Some(region) = silent
+        && status.degraded.is_none()
+    {
         return format!("{}, but {} is unreachable and not yet declared lost", status.state, region.name);
     }
     let meaning = match (status.state, &status.degraded) {

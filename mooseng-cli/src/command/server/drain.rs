@@ -74,7 +74,9 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     let mut safe = server.empty == Some(true);
     if !args.dry_run {
         admin::call_leader(&masters, &request(false))?;
-        if let Some(why) = silent_cells(&masters, &status).ok().flatten().filter(|_| !args.undo) {
+        if let Ok(Some(why)) = silent_cells(&masters, &status)
+            && !args.undo
+        {
             output::note(&why);
         }
         if args.wait {

@@ -7,7 +7,7 @@ use clap::Args;
 use mooseng_tree::{Change, Snapshot};
 use serde_json::json;
 
-use crate::admin::{Cells, Namesake, paths};
+use crate::admin::{Cells, OnLocalPath, paths};
 use crate::command::file::objects::choose;
 use crate::command::mount::private::{Access, PrivateMount};
 use crate::{Target, output};
@@ -55,7 +55,7 @@ pub(super) fn run(target: &Target, args: &DiffArgs) -> Result<()> {
         let (_, snapshot) = super::path::open(&args.path, &args.name)?;
         return print(snapshot.changes(other)?, args.json);
     };
-    Namesake::Note.check(&args.path)?;
+    OnLocalPath::Note.check(&args.path)?;
     // A mount would wait for a cell without a leader.
     Cells::open(target)?.silent_below(&args.path)?;
     let changes = PrivateMount::start(target, Access::ReadOnly)?.at(&rooted, |local| {

@@ -177,7 +177,7 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> Result<()> {
 }
 
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> Result<()> {
-    admin::Namesake::Note.check(&args.path)?;
+    admin::OnLocalPath::Note.check(&args.path)?;
     let (masters, snapshots) = of_directory(&Cells::open(target)?, &args.path)?;
     let number = |name: &String| {
         let named = |name: &[u8]| snapshots.iter().find(|snapshot| snapshot.name == name);
@@ -191,8 +191,10 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> Result<()> {
         })
     };
     let numbers = args.names.iter().map(number).collect::<Result<BTreeSet<_>>>()?;
-    for &number in numbers.iter().filter(|_| !args.dry_run) {
-        admin::call_leader(&masters, &pb::RemoveSnapshotRequest { number })?;
+    if !args.dry_run {
+        for &number in &numbers {
+            admin::call_leader(&masters, &pb::RemoveSnapshotRequest { number })?;
+        }
     }
     if args.json {
         return output::json(&json!({ "removed": args.names, "dry_run": args.dry_run }));

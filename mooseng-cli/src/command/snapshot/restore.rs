@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use serde_json::json;
 
 use super::{diff, path};
-use crate::admin::{Cells, Masters, Namesake, paths};
+use crate::admin::{Cells, Masters, OnLocalPath, paths};
 use crate::command::confirm::confirm;
 use crate::command::mount::private::{Access, PrivateMount};
 use crate::interrupt::Terminal;
@@ -51,7 +51,7 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> Result<()> {
         let (local, snapshot) = path::open(&args.path, &args.name)?;
         return restore_mounted(target, args, Mounted { local: &local, shown: &local, snapshot });
     };
-    Namesake::Refuse.check(&args.path)?;
+    OnLocalPath::Refuse.check(&args.path)?;
     let cells = Cells::open(target)?;
     let (masters, in_cell) = cells.place(&args.path)?;
     let trees = Trees::new(masters);

@@ -40,7 +40,7 @@ struct Purged {
 
 pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     for path in &args.paths {
-        admin::Namesake::Note.check(path)?;
+        admin::OnLocalPath::Note.check(path)?;
     }
     let cells = admin::Cells::open(target)?;
     let Contents { all: mut found, paths: below, unanswered } = contents::at(&cells, &args.paths)?;

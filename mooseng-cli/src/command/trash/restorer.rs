@@ -64,24 +64,43 @@ impl<'a> Restorer<'a> {
     }
 
     fn deleted_parent(&self, deleted: &Deleted) -> Option<&'a Deleted> {
-        self.directories.get(&deleted.parent).copied().filter(|_| deleted.is_parent_deleted)
+        if deleted.is_parent_deleted { self.directories.get(&deleted.parent).copied() } else { None }
     }
 
-    /// Groups the objects by the deleted directories above them, and adds those unless the objects go elsewhere.
+    /// Returns the deleted directories above an object, from its parent upwards.
+    fn deleted_ancestors(&self, deleted: &Deleted) -> Vec<&'a Deleted> {
+        let ancestors =
+            std::iter::successors(self.deleted_parent(deleted), |directory| self.deleted_parent(directory));
+        // Pages of different times could show a cycle.
+        ancestors.take(self.directories.len()).collect()
+    }
+
+    /// Groups the objects by their level, the number of deleted directories above them. Those directories are added, because
+    /// they must be restored first, unless `--to` sends the objects elsewhere.
     fn levels(&self, wanted: &[&'a Deleted]) -> BTreeMap<usize, Vec<&'a Deleted>> {
         let mut levels = BTreeMap::<usize, Vec<_>>::new();
         let mut seen = BTreeSet::new();
-        for deleted in wanted {
-            // Pages of different times could show a cycle.
-            let chain = std::iter::successors(Some(*deleted), |object| self.deleted_parent(object))
-                .take(self.directories.len() + 1);
-            let chain: Vec<&Deleted> = chain.collect();
-            let needed =
-                chain.iter().zip((0..chain.len()).rev()).take(if self.to.is_some() { 1 } else { usize::MAX });
-            for (object, level) in needed.take_while(|(object, _)| seen.insert(object.inode)) {
-                levels.entry(level).or_default().push(*object);
+        for &deleted in wanted {
+            if !seen.insert(deleted.inode) {
+                continue;
+            }
+            let ancestors = self.deleted_ancestors(deleted);
+            let mut level = ancestors.len();
+            levels.entry(level).or_default().push(deleted);
+            if self.to.is_some() {
+                continue;
+            }
+
+            for directory in ancestors {
+                // The directories above a known one are known too.
+                if !seen.insert(directory.inode) {
+                    break;
+                }
+                level -= 1;
+                levels.entry(level).or_default().push(directory);
             }
         }
+
         // Of the directories with one name, the last that was deleted gets it, with its owner and mode.
         let order = |object: &&Deleted| (cell_of(object.inode), Reverse(object.deleted), object.inode);
         for level in levels.values_mut() {

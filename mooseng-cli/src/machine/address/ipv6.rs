@@ -32,7 +32,7 @@ impl<'a> Assigned<'a> {
     }
 
     /// Returns why a server should not announce the address.
-    pub(super) fn flaw(&self) -> Option<&'static str> {
+    pub(super) fn reason_not_to_announce(&self) -> Option<&'static str> {
         let flaws = [
             (DUPLICATE, "in use by another machine"),
             (TENTATIVE, "still being checked for duplicates"),
@@ -51,7 +51,7 @@ pub(super) fn assigned(table: &str) -> Vec<Assigned<'_>> {
 
 pub(super) fn candidates(assigned: &[Assigned<'_>], route_table: &str) -> Candidates {
     let uplink = route_table.lines().filter_map(default_route).min().map(|(_, device)| device);
-    let lasting: Vec<_> = assigned.iter().filter(|entry| entry.flaw().is_none()).collect();
+    let lasting: Vec<_> = assigned.iter().filter(|entry| entry.reason_not_to_announce().is_none()).collect();
     let mut preferred = lasting.clone();
     preferred.retain(|entry| Some(entry.device) == uplink);
     // An address that a router has given changes with the router's prefix.
@@ -79,8 +79,9 @@ fn default_route(line: &str) -> Option<(u32, &str)> {
 
 /// Returns the address to announce instead of a connection's source address, for which the kernel prefers a temporary
 /// one: the most similar address of the same device that lasts.
-pub(super) fn lasting(assigned: &[Assigned<'_>], source: Ipv6Addr) -> Option<Ipv6Addr> {
+pub(super) fn stable_address(assigned: &[Assigned<'_>], source: Ipv6Addr) -> Option<Ipv6Addr> {
     let device = assigned.iter().find(|entry| entry.address == source)?.device;
-    let siblings = assigned.iter().filter(|entry| entry.device == device && entry.flaw().is_none());
+    let siblings =
+        assigned.iter().filter(|entry| entry.device == device && entry.reason_not_to_announce().is_none());
     siblings.map(|entry| entry.address).min_by_key(|address| address.to_bits() ^ source.to_bits())
 }

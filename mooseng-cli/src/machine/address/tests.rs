@@ -80,8 +80,9 @@ fn only_a_lasting_ipv6_address_is_chosen() {
     assert_eq!(chosen(&[], "", &all, &ipv6_default_route("eth0")), "fd01::1");
 
     let table = if_inet6(&all);
-    let lasting = |source: &str| ipv6::lasting(&ipv6::assigned(&table), source.parse().unwrap());
-    assert_eq!(lasting("fd00::a"), "fd00::1:0".parse().ok());
-    assert_eq!(lasting("fd01::1"), "fd01::1".parse().ok());
-    assert_eq!(lasting("fe80::1"), None);
+    let stable_address =
+        |source: &str| ipv6::stable_address(&ipv6::assigned(&table), source.parse().unwrap());
+    assert_eq!(stable_address("fd00::a"), "fd00::1:0".parse().ok());
+    assert_eq!(stable_address("fd01::1"), "fd01::1".parse().ok());
+    assert_eq!(stable_address("fe80::1"), None);
 }

@@ -62,7 +62,7 @@ impl Connection {
     fn deliveries(&self, cuts: Cuts) -> [Option<Duration>; 2] {
         let open = self.open(cuts);
         let is_connected = matches!(self.target, Target::Connected(_));
-        [0, 1].map(|end| self.pipes[end].next_due().filter(|_| open[end] && is_connected))
+        [0, 1].map(|end| if open[end] && is_connected { self.pipes[end].next_due() } else { None })
     }
 
     /// The sockets to poll, by end: 0 is the caller, 1 the target.

@@ -161,7 +161,7 @@ fn read(mut cookie: u64, mut page_after: impl FnMut(u64) -> Result<pb::ReaddirRe
     let allocated = |attr: &pb::Attr| attr.blocks.map_or(attr.size, |blocks| blocks.saturating_mul(512));
     loop {
         let page = page_after(cookie)?;
-        part.next_cookie = page.entries.last().map(|last| last.cookie).filter(|_| !page.end);
+        part.next_cookie = if page.end { None } else { page.entries.last().map(|last| last.cookie) };
         part.entries_read += page.entries.len();
         for entry in page.entries {
             if is(&entry, FileKind::Directory) {

@@ -69,7 +69,7 @@ impl<Rank: Ord, Row> Selection<Rank, Row> {
 
 /// A row about a directory.
 #[derive(Debug, Serialize)]
-struct Placed<Row> {
+struct DirectoryRow<Row> {
     #[serde(flatten)]
     row: Row,
     /// The directory has left the row's path.
@@ -102,7 +102,7 @@ pub(super) fn quotas(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
             if !status.path.is_empty() {
                 status.path = masters.full_path(&status.path).into();
             }
-            (rank, Placed { row: quota::list::Row::new(&(status, counts)), has_moved })
+            (rank, DirectoryRow { row: quota::list::Row::new(&(status, counts)), has_moved })
         };
         quotas.read(count, || {
             let reply = admin::call_recent(masters, &schema::ListQuotasRequest { after })?;
@@ -131,7 +131,7 @@ pub(super) fn snapshots(cells: &Cells, notes: &mut Vec<String>) -> Result<Value>
                 let (path, has_moved) = place(snapshot.root.as_ref());
                 (
                     Reverse(snapshot.created_ns),
-                    Placed { row: snapshot::list::Row::new(masters, snapshot, path), has_moved },
+                    DirectoryRow { row: snapshot::list::Row::new(masters, snapshot, path), has_moved },
                 )
             };
             Ok(page.iter().map(ranked).collect())
@@ -145,7 +145,7 @@ pub(super) fn snapshots(cells: &Cells, notes: &mut Vec<String>) -> Result<Value>
                 let (path, has_moved) = place(schedule.root.as_ref());
                 (
                     path.clone(),
-                    Placed { row: snapshot::schedule::Row::new(masters, schedule, path), has_moved },
+                    DirectoryRow { row: snapshot::schedule::Row::new(masters, schedule, path), has_moved },
                 )
             };
             Ok(page.iter().map(ranked).collect())

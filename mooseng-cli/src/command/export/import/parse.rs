@@ -51,7 +51,7 @@ const UNSUPPORTED: &[(&str, &str, bool)] = &[
 
 /// An error or a warning about a line.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct Remark {
+pub(super) struct Diagnostic {
     /// Counted from 1.
     pub(super) line: usize,
     pub(super) message: String,
@@ -100,7 +100,7 @@ pub(super) struct Line {
 pub(super) fn parse(
     text: &str,
     accounts: &mut dyn Accounts,
-) -> Result<(Vec<Line>, Vec<Remark>), Vec<Remark>> {
+) -> Result<(Vec<Line>, Vec<Diagnostic>), Vec<Diagnostic>> {
     let mut parser = Parser { accounts, passwords: BTreeMap::new(), is_secret: false, warnings: Vec::new() };
     let mut defaults = Options::DEFAULT;
     let mut lines = Vec::new();
@@ -109,14 +109,14 @@ pub(super) fn parse(
     let content = (1..).zip(text.lines().map(without_comment)).filter(|(_, line)| !line.trim().is_empty());
     if let Some((line, _)) = content.clone().nth(LINES_MAX) {
         let message = format!("more than {LINES_MAX} lines: combine addresses into networks");
-        return Err(vec![Remark { line, message }]);
+        return Err(vec![Diagnostic { line, message }]);
     }
     for (number, text) in content {
         match parser.line(number, text, &mut defaults) {
             Ok(line) => lines.extend(line),
-            Err(message) => errors.push(Remark { line: number, message }),
+            Err(message) => errors.push(Diagnostic { line: number, message }),
         }
-        warnings.extend(parser.warnings.drain(..).map(|message| Remark { line: number, message }));
+        warnings.extend(parser.warnings.drain(..).map(|message| Diagnostic { line: number, message }));
         if errors.len() == ERRORS_MAX {
             break;
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use mooseng_types::export::{ANONYMOUS_ID, EXPORT_NETWORKS_MAX};
 use mooseng_types::{Export, InodeId, Squash};
 
-use super::parse::{Line, Options, Remark};
+use super::parse::{Diagnostic, Line, Options};
 use crate::admin::is_at_or_below;
 
 /// The most characters of a name that come from the path.
@@ -22,10 +22,10 @@ pub(super) struct Planned {
 }
 
 /// Returns the exports, still unnamed. Lines that differ only in their addresses share one.
-pub(super) fn exports(lines: &[Line], warnings: &mut Vec<Remark>) -> Vec<Planned> {
+pub(super) fn exports(lines: &[Line], warnings: &mut Vec<Diagnostic>) -> Vec<Planned> {
     let mut planned: Vec<Planned> = Vec::new();
     for line in lines {
-        let mut warn = |message| warnings.push(Remark { line: line.number, message });
+        let mut warn = |message| warnings.push(Diagnostic { line: line.number, message });
         let (squash, (anon_uid, anon_gid)) = squash(&line.options, &mut warn);
         let export = Export {
             read_only: !line.options.is_writable,
@@ -148,7 +148,7 @@ fn replaces(later: &Line, earlier: &Line) -> bool {
 }
 
 /// Warns of each line whose clients get other access from a second line.
-pub(super) fn warn_of_precedence(lines: &[Line], planned: &[Planned], warnings: &mut Vec<Remark>) {
+pub(super) fn warn_of_precedence(lines: &[Line], planned: &[Planned], warnings: &mut Vec<Diagnostic>) {
     let export = |line: &Line| {
         planned.iter().find(|entry| entry.lines.contains(&line.number)).map_or("", |entry| &entry.export.name)
     };
@@ -184,6 +184,6 @@ pub(super) fn warn_of_precedence(lines: &[Line], planned: &[Planned], warnings: 
             export(other),
             export(line)
         );
-        warnings.push(Remark { line: line.number, message });
+        warnings.push(Diagnostic { line: line.number, message });
     }
 }

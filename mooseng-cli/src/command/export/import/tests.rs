@@ -2,7 +2,7 @@
 
 use mooseng_types::{Export, ExportId};
 
-use super::parse::{Remark, parse};
+use super::parse::{Diagnostic, parse};
 use super::plan;
 use crate::accounts::Accounts;
 use crate::command::export::view;
@@ -19,8 +19,8 @@ impl Accounts for Fixed {
     }
 }
 
-fn lines(remarks: &[Remark]) -> Vec<String> {
-    remarks.iter().map(|it| format!("{}: {}", it.line, it.message)).collect()
+fn lines(diagnostics: &[Diagnostic]) -> Vec<String> {
+    diagnostics.iter().map(|it| format!("{}: {}", it.line, it.message)).collect()
 }
 
 fn planned(text: &str, existing: &[Export]) -> (Vec<Export>, Vec<String>) {
