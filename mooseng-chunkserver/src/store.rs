@@ -227,7 +227,7 @@ impl Store {
 
     /// Returns the disks that accept new copies, without the slow ones if another has space.
     fn spaces(&self) -> Vec<Space> {
-        let all = self.disks.iter().enumerate().filter_map(|(place, disk)| disk.space().as_space(place));
+        let all = self.disks.iter().enumerate().filter_map(|(place, disk)| disk.space().for_placement(place));
         let is_slow = |disk: &ChunkDisk| disk.is_slow() || disk.is_stalled();
         let (slow, fast): (Vec<_>, Vec<_>) = all.partition(|space| is_slow(&self.disks[space.disk]));
         if fast.iter().any(Space::fits_a_chunk) { fast } else { [fast, slow].concat() }
@@ -248,8 +248,8 @@ impl Store {
         let disk =
             place.and_then(|place| self.disks.get(place)).ok_or(StoreError::NoSpace { part: replica })?;
         // The first write can free space by purging the quarantine.
-        if disk.space().space_for_new_copies() == 0 && disk.quarantine().totals().0 == 0 {
-            return Err(disk.space().no_space(replica));
+        if disk.space().bytes_for_new_copies() == 0 && disk.quarantine().totals().0 == 0 {
+            return Err(disk.space().refusal(replica));
         }
         let placed = Arc::new(make(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
         index.insert(Arc::clone(&placed));

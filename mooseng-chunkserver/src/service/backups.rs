@@ -96,7 +96,7 @@ impl<'a> Backups<'a> {
         }
         if *offset == 0 {
             self.discard_unfinished();
-            let dir = self.writable().max_by_key(|dir| dir.0.space().space_for_new_copies());
+            let dir = self.writable().max_by_key(|dir| dir.0.space().bytes_for_new_copies());
             dir.ok_or_else(|| io::Error::other("no disk accepts new data"))?.begin(id)?;
         }
         let continues = |dir: &BackupDir<'_>| {
@@ -120,7 +120,7 @@ impl<'a> Backups<'a> {
         loop {
             let is_over =
                 archives.iter().map(|archive| archive.length).sum::<u64>() + request.offset + length > limit;
-            if !is_over && dir.0.space().free_space() >= length {
+            if !is_over && dir.0.space().usable_bytes() >= length {
                 return Ok(());
             }
             let helps = |archive: &Archive<'_>| is_over || archive.dir.0.root() == dir.0.root();

@@ -131,7 +131,7 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
         pb::DiskStatus {
             path,
             total_bytes,
-            free_bytes: disk.space().space_for_new_copies(),
+            free_bytes: disk.space().bytes_for_new_copies(),
             failed: disk.failed(),
             chunks: disk.copies(),
             quarantine_bytes,

@@ -3,6 +3,9 @@
 //! A lock guards the state, and a modification (`chunk/write.rs`) holds it throughout. Writes of different blocks can share
 //! it (`chunk/parallel.rs`). A read takes a [`ReadPermit`] under the lock and then reads without it. A modification waits
 //! until all permits are released, and new permits wait behind it.
+//!
+//! Views of a [`Chunk`] do one job each: `ChunkFiles` reads and writes its two files, `LeasedChange` applies a write,
+//! `Unpacker` turns its record into files, and `QuarantineHandler` moves it into the quarantine and back.
 
 pub(super) mod bundling;
 mod change;

@@ -215,7 +215,7 @@ impl Store {
     /// Does one bounded step of compacting a disk's containers. Returns whether more is ready.
     pub(crate) fn compact(&self, disk: &Arc<ChunkDisk>, now: Duration) -> bool {
         let Some(packs) = disk.usable_packs() else { return false };
-        let step = match packs.compact(now, disk.space().free_space() < disk.space().free_space_target()) {
+        let step = match packs.compact(now, disk.space().usable_bytes() < disk.space().free_space_target()) {
             Ok(step) => step,
             Err(error) => {
                 if disk.is_transient(&error) {

@@ -28,10 +28,9 @@ impl Overview {
             row("masters", &masters(cluster)),
             row("servers", &servers(cluster)),
         ];
-        lines.extend(
-            (!self.gateways.is_empty())
-                .then(|| row("s3", &format!("{} up: {}", self.gateways.len(), self.gateways.join(", ")))),
-        );
+        if !self.gateways.is_empty() {
+            lines.push(row("s3", &format!("{} up: {}", self.gateways.len(), self.gateways.join(", "))));
+        }
         lines.extend(self.tls.exceptions().map(|text| row("tls", &text)));
         lines.extend(self.versions.mixture().iter().flat_map(|text| two_rows("versions", text)));
         if let Some(regions) = &self.regions {

@@ -30,7 +30,7 @@ impl Placement {
     ) -> Result<Self, StoreError> {
         let chunk = store.find_or_place_like(replica, placed_like(replica, command))?;
         let wanted = ChunkVersion::from_raw(command.version);
-        let is_disk_full = chunk.disk().space().is_short_of_space();
+        let is_disk_full = chunk.disk().space().is_short();
 
         if let Some((version, in_doubt)) = chunk.has(wanted) {
             let may_replace = command.replace && version == wanted;

@@ -52,10 +52,10 @@ fn move_in(
     let Some(first) = members.first().map(|(chunk, _)| chunk.id()) else { return Ok(()) };
     let bytes = contents.iter().map(|copy| copy.data.len() as u64).sum();
     if !disk.has_space_to_unpack(bytes) {
-        return Err(disk.space().no_space(first));
+        return Err(disk.space().refusal(first));
     }
     disk.change_packs(first, |_| disk.quarantine.bundles.add(until_unix_s, contents))?;
-    disk.space().consume_space(bytes);
+    disk.space().consume(bytes);
     let ids: Vec<_> = contents.iter().map(|copy| copy.chunk).collect();
     let deleted = disk.change_packs(first, |packs| packs.delete(&ids));
     // A failed deletion may have made records unreadable. If they return at the next start, they are surplus again.

@@ -94,8 +94,8 @@ impl LeasedChange<'_> {
         // A gap before the write stays a hole, and takes no space.
         let growth =
             if payload.is_hole { 0 } else { payload.end().saturating_sub(copy.length.max(payload.offset)) };
-        if growth > 0 && chunk.disk.space().free_space() < growth {
-            return Err(chunk.disk.space().no_space(chunk.id()));
+        if growth > 0 && chunk.disk.space().usable_bytes() < growth {
+            return Err(chunk.disk.space().refusal(chunk.id()));
         }
 
         let table = self.checksums_after_write(copy, payload)?;
@@ -236,11 +236,11 @@ impl LeasedChange<'_> {
         ranges.push(blocks.clone());
         let added = union_beyond(length, ranges);
         let growth: u64 = added.iter().map(|range| range.end - range.start).sum();
-        if chunk.disk.space().free_space() < growth {
+        if chunk.disk.space().usable_bytes() < growth {
             return Ok(());
         }
         self.truncate(state, added.last().map_or(length, |last| last.end))?;
-        chunk.disk.space().consume_space(growth);
+        chunk.disk.space().consume(growth);
         let copy = chunk.opened(state, now)?;
         for range in added {
             // Writes into holes may also run one at a time. The write itself reports a full or failed disk.
@@ -306,7 +306,7 @@ impl LeasedChange<'_> {
     fn record_change(self, copy: &mut OpenCopy, growth: u64) {
         copy.changes += 1;
         copy.last_write = self.now;
-        self.chunk.disk.space().consume_space(growth);
+        self.chunk.disk.space().consume(growth);
     }
 }
 

@@ -25,8 +25,7 @@ impl Chunk {
         let mut state = self.lock_for_read();
         self.check_present(&state)?;
         let read = || {
-            let meta =
-                self.disk.disk.open(&self.disk.layout().meta_path(id), OpenMode::Read).map_err(self.io())?;
+            let meta = self.files().open_sidecar(OpenMode::Read).map_err(self.io())?;
             let mut sector = [0; HEADER_SIZE];
             let header = self.disk.read_header_into(id, &*meta, &mut sector).map_err(self.io())?;
             Ok(pb::DescribedShard {

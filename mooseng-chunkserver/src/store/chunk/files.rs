@@ -19,8 +19,8 @@ use crate::store::sidecar::{
 
 /// Reads and writes the two files of a copy. The caller holds the lock that a change needs.
 pub(super) struct ChunkFiles<'a> {
-    pub(super) id: ReplicaId,
-    pub(super) disk: &'a ChunkDisk,
+    id: ReplicaId,
+    disk: &'a ChunkDisk,
     /// Goes into each header.
     origin: &'a AtomicU32,
 }
@@ -32,13 +32,22 @@ impl Chunk {
 }
 
 impl ChunkFiles<'_> {
+    pub(super) fn open_data(&self, mode: OpenMode) -> std::io::Result<Arc<dyn DiskFile>> {
+        self.disk.disk.open(&self.disk.layout().data_path(self.id), mode)
+    }
+
+    pub(super) fn open_sidecar(&self, mode: OpenMode) -> std::io::Result<Arc<dyn DiskFile>> {
+        self.disk.disk.open(&self.disk.layout().meta_path(self.id), mode)
+    }
+
+    /// Creates an empty data file and a sidecar with a dirty header, and returns both. Neither is durable yet.
     pub(super) fn create_files(
         &self,
         version: ChunkVersion,
     ) -> std::io::Result<(Arc<dyn DiskFile>, Arc<dyn DiskFile>)> {
         self.disk.change_log.record(self.id)?;
-        let data = self.disk.disk.open(&self.disk.layout().data_path(self.id), OpenMode::CreateNew)?;
-        let meta = self.disk.disk.open(&self.disk.layout().meta_path(self.id), OpenMode::CreateNew)?;
+        let data = self.open_data(OpenMode::CreateNew)?;
+        let meta = self.open_sidecar(OpenMode::CreateNew)?;
         let flags = HeaderFlags { version, interrupted: false, in_doubt: false };
         meta.write_all_at(&self.sector(self.dirty_header(flags)), 0)?;
         meta.set_len(SIDECAR_SIZE)?;
@@ -57,8 +66,9 @@ impl ChunkFiles<'_> {
             self.disk.move_aside(self.id, "files of an unknown copy occupy the path of a new one");
         } else {
             // Best effort: what is left over is found at the next start.
-            drop(self.disk.layout().remove_if_exists(&self.disk.layout().meta_path(self.id)));
-            drop(self.disk.layout().remove_if_exists(&self.disk.layout().data_path(self.id)));
+            let layout = self.disk.layout();
+            drop(layout.remove_if_exists(&layout.meta_path(self.id)));
+            drop(layout.remove_if_exists(&layout.data_path(self.id)));
         }
         error
     }
@@ -87,11 +97,7 @@ impl ChunkFiles<'_> {
     /// Durably stores a dirty header and returns the sidecar.
     pub(super) fn store_dirty(&self, flags: HeaderFlags) -> Result<Arc<dyn DiskFile>, StoreError> {
         self.disk.change_log.record(self.id).map_err(self.io())?;
-        let meta = self
-            .disk
-            .disk
-            .open(&self.disk.layout().meta_path(self.id), OpenMode::Write)
-            .map_err(self.io())?;
+        let meta = self.open_sidecar(OpenMode::Write).map_err(self.io())?;
         meta.write_all_at(&self.sector(self.dirty_header(flags)), 0).map_err(self.io())?;
         meta.sync_data()
             .and_then(|()| self.disk.retire_create_record(self.id))
@@ -105,10 +111,7 @@ impl ChunkFiles<'_> {
     pub(super) fn store_clean(&self, copy: &mut OpenCopy, flags: HeaderFlags) -> Result<(), StoreError> {
         self.disk.change_log.record(self.id).map_err(self.io())?;
         let table = encode_table(&copy.table);
-        let meta = match (
-            self.disk.disk.open(&self.disk.layout().meta_path(self.id), OpenMode::Write),
-            &copy.sidecar,
-        ) {
+        let meta = match (self.open_sidecar(OpenMode::Write), &copy.sidecar) {
             // Dirty copies may hold all descriptors, and only cleaning frees them.
             (Err(error), Some(sidecar)) if out_of_files(&error) => Arc::clone(sidecar),
             (opened, _) => opened.map_err(self.io())?,

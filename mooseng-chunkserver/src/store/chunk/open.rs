@@ -77,11 +77,7 @@ impl Chunk {
     /// they must be valid; otherwise the copy is damaged, since its data cannot be verified.
     pub(in crate::store) fn load(&self, state: &mut State) -> Result<(), StoreError> {
         let broken = |why: String| StoreError::Broken { part: self.id(), why };
-        let meta = self
-            .disk
-            .disk
-            .open(&self.disk.layout().meta_path(self.id()), OpenMode::Read)
-            .map_err(self.io())?;
+        let meta = self.files().open_sidecar(OpenMode::Read).map_err(self.io())?;
         let mut sector = [0; HEADER_SIZE];
         let header =
             self.disk.read_header_into(self.id(), &*meta, &mut sector).map_err(self.io())?.map_err(broken)?;
@@ -98,11 +94,7 @@ impl Chunk {
             self.set_version(state, header.version);
             self.report_again(state);
         }
-        let data = self
-            .disk
-            .disk
-            .open(&self.disk.layout().data_path(self.id()), OpenMode::Write)
-            .map_err(self.io())?;
+        let data = self.files().open_data(OpenMode::Write).map_err(self.io())?;
         let length = data.len().map_err(self.io())?;
         if length > CHUNK_SIZE {
             return Err(broken(format!("the data file has {length} bytes, more than a chunk")));
@@ -170,8 +162,8 @@ impl Chunk {
     ) -> Result<(), StoreError> {
         // After any failure, the next attempt chooses a disk again.
         state.phase = Phase::Gone;
-        if self.disk.space().space_for_new_copies() == 0 {
-            return Err(self.disk.space().no_space(self.id()));
+        if self.disk.space().bytes_for_new_copies() == 0 {
+            return Err(self.disk.space().refusal(self.id()));
         }
         let (data, meta) = self
             .files()

@@ -54,9 +54,9 @@ pub(super) struct Body {
 pub(in crate::store) fn pack(disk: &ChunkDisk, copies: &mut [Packing<'_>]) -> Result<(), StoreError> {
     let Some(first) = copies.first().map(|copy| copy.chunk.id()) else { return Ok(()) };
     let bytes = copies.iter().map(|copy| copy.content.bytes.len() as u64 + RECORD_OVERHEAD).sum();
-    disk.space().ensure_space(bytes);
-    if disk.space().free_space() < bytes {
-        return Err(disk.space().no_space(first));
+    disk.space().ensure(bytes);
+    if disk.space().usable_bytes() < bytes {
+        return Err(disk.space().refusal(first));
     }
     let new = copies.iter().map(|Packing { chunk, content, .. }| NewCopy {
         chunk: chunk.id().chunk(),
@@ -64,7 +64,7 @@ pub(in crate::store) fn pack(disk: &ChunkDisk, copies: &mut [Packing<'_>]) -> Re
         data: Bytes::copy_from_slice(content.bytes),
         checksums: content.checksums.to_vec(),
     });
-    disk.space().consume_space(bytes);
+    disk.space().consume(bytes);
     let appended = disk.change_packs(first, |packs| packs.append(new.collect()));
     let is_stored = |replica: ReplicaId, version| {
         let record = || disk.usable_packs()?.get(replica.chunk());
@@ -105,7 +105,7 @@ pub(in crate::store) fn delete_packed(disk: &ChunkDisk, chunks: &[Arc<Chunk>]) -
 
 impl Chunk {
     pub(super) fn unpacker(&self) -> Unpacker<'_> {
-        Unpacker { files: self.files() }
+        Unpacker { id: self.id, disk: &self.disk, files: self.files() }
     }
 
     /// Locates the data of a present copy, and passes its length and checksums to `select`. Opens ordinary files
@@ -183,6 +183,8 @@ impl Chunk {
 
 /// Reads a copy's record, unpacks it into files, and deletes it. The caller holds the copy's lock.
 pub(super) struct Unpacker<'a> {
+    id: ReplicaId,
+    disk: &'a ChunkDisk,
     files: ChunkFiles<'a>,
 }
 
@@ -190,15 +192,9 @@ impl Unpacker<'_> {
     /// Returns the record of a packed copy. It keeps the container's space in use, so it is never cached.
     fn record(&self) -> Result<Record, StoreError> {
         let removed = || self.files.disk_failure(io::Error::other("the disk has been removed"));
-        let record = self
-            .files
-            .disk
-            .packs
-            .get()
-            .ok_or_else(removed)?
-            .record(self.files.id.chunk())
-            .map_err(self.files.io())?;
-        record.ok_or_else(|| StoreError::Broken { part: self.files.id, why: "its record is missing".into() })
+        let record =
+            self.disk.packs.get().ok_or_else(removed)?.record(self.id.chunk()).map_err(self.files.io())?;
+        record.ok_or_else(|| StoreError::Broken { part: self.id, why: "its record is missing".into() })
     }
 
     /// Reads the bytes and the stored checksums of a packed copy, without verifying them.
@@ -206,7 +202,7 @@ impl Unpacker<'_> {
         let Record { file, offset, length, version, checksums } = self.record()?;
         let mut data = vec![0; length as usize];
         file.read_exact_at(&mut data, offset).map_err(self.files.io())?;
-        Ok(NewCopy { chunk: self.files.id.chunk(), version, data: data.into(), checksums })
+        Ok(NewCopy { chunk: self.id.chunk(), version, data: data.into(), checksums })
     }
 
     /// Durably turns a packed copy into clean ordinary files.
@@ -214,12 +210,12 @@ impl Unpacker<'_> {
         if !state.packed {
             return self.drop_record(state);
         }
-        let disk = self.files.disk;
-        let id = self.files.id;
+        let disk = self.disk;
+        let id = self.id;
         let record = self.read_record()?;
         let bytes = record.data.len() as u64 + SIDECAR_SIZE;
         if !disk.has_space_to_unpack(bytes) {
-            return Err(disk.space().no_space(id));
+            return Err(disk.space().refusal(id));
         }
         let number = disk.next_incoming();
         let staged = STAGED.map(|extension| disk.layout().incoming_path(id, number, extension));
@@ -231,7 +227,7 @@ impl Unpacker<'_> {
             }
             return Err(error);
         }
-        disk.space().consume_space(bytes);
+        disk.space().consume(bytes);
         disk.packs.unpacked.add(1);
         self.retire_record(state)
     }
@@ -241,9 +237,9 @@ impl Unpacker<'_> {
         [data_path, meta_path]: &[std::path::PathBuf; 2],
         record: &NewCopy,
     ) -> Result<(), StoreError> {
-        let disk = self.files.disk;
-        let home = self.files.disk.layout().paths(self.files.id);
-        let staging = |source| disk.classify_staging_error(self.files.id, source);
+        let disk = self.disk;
+        let home = self.disk.layout().paths(self.id);
+        let staging = |source| disk.classify_staging_error(self.id, source);
         let failure = |source| self.files.disk_failure(source);
         let table = encode_table(&record.checksums);
         let header = self.files.fetched_header(record.version, &table, record.data.len() as u64);
@@ -255,7 +251,7 @@ impl Unpacker<'_> {
             .and_then(|()| meta.write_all_at(&header.encode(), 0))
             .map_err(staging)?;
         data.sync_data().and_then(|()| meta.sync_data()).map_err(failure)?;
-        disk.change_log.record(self.files.id).map_err(staging)?;
+        disk.change_log.record(self.id).map_err(staging)?;
         // A crash must not pair the new data with a sidecar that a failed operation has left.
         match disk.disk.remove(&home.meta) {
             Ok(()) => disk.disk.sync_dir(&home.directory).map_err(failure)?,
@@ -277,7 +273,7 @@ impl Unpacker<'_> {
     /// Durably deletes the copy's record, if it has one.
     pub(super) fn drop_record(&self, state: &mut State) -> Result<(), StoreError> {
         if state.packed || state.record_remains {
-            self.files.disk.change_packs(self.files.id, |packs| packs.delete(&[self.files.id.chunk()]))?;
+            self.disk.change_packs(self.id, |packs| packs.delete(&[self.id.chunk()]))?;
             state.packed = false;
             state.record_remains = false;
         }
@@ -290,11 +286,7 @@ impl Unpacker<'_> {
         match self.unpack(state) {
             Err(StoreError::Broken { .. }) => {
                 // Nothing can be verified. An empty file in `damaged/` keeps the copy broken across restarts.
-                let marker = self
-                    .files
-                    .disk
-                    .disk
-                    .open(&self.files.disk.layout().data_path(self.files.id), OpenMode::CreateNew);
+                let marker = self.files.open_data(OpenMode::CreateNew);
                 marker.map_err(self.files.io())?;
                 self.drop_record(state)
             }
@@ -308,7 +300,7 @@ impl Unpacker<'_> {
         match self.unpack(state) {
             Err(StoreError::NoSpace { .. }) if state.packed => {
                 self.drop_record(state)?;
-                tracing::warn!(copy = %self.files.id, disk = %self.files.disk.root().display(), "low free space on the disk; deleted a surplus copy without quarantine");
+                tracing::warn!(copy = %self.id, disk = %self.disk.root().display(), "low free space on the disk; deleted a surplus copy without quarantine");
                 Ok(false)
             }
             unpacked => unpacked.map(|()| true),

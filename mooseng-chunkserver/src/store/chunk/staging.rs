@@ -48,9 +48,9 @@ pub(crate) struct StagedCopy {
 impl StagedCopy {
     /// Begins a copy of `chunk`.
     pub(crate) fn begin(chunk: Arc<Chunk>) -> Result<Self, StoreError> {
-        chunk.disk.space().ensure_space(CHUNK_SIZE);
-        if chunk.disk.space().is_short_of_space() {
-            return Err(chunk.disk.space().no_space(chunk.id()));
+        chunk.disk.space().ensure(CHUNK_SIZE);
+        if chunk.disk.space().is_short() {
+            return Err(chunk.disk.space().refusal(chunk.id()));
         }
         let number = chunk.disk.next_incoming();
         let state = chunk.lock();
@@ -105,7 +105,7 @@ impl StagedCopy {
         let data = data.map_err(|source| self.classify_error(source))?;
         self.data = Some(Arc::clone(&data));
         let written = write_around_holes(&*data, 0, &std::mem::take(&mut self.small));
-        disk.space().consume_space(written.map_err(|source| self.classify_error(source))?);
+        disk.space().consume(written.map_err(|source| self.classify_error(source))?);
         Ok(data)
     }
 
@@ -152,7 +152,7 @@ impl StagedCopy {
             let data = self.file()?;
             let written = write_around_holes(&*data, self.length, bytes);
             let written = written.map_err(|source| self.classify_error(source))?;
-            self.chunk.disk.space().consume_space(written);
+            self.chunk.disk.space().consume(written);
             self.unsynced += written;
             if self.unsynced >= SYNC_EVERY {
                 self.unsynced = 0;
@@ -287,6 +287,7 @@ impl StagedCopy {
     fn move_into_place(&self) -> Result<(), StoreError> {
         let chunk = &self.chunk;
         let disk = &self.chunk.disk;
+        let layout = disk.layout();
         let data = disk.layout().data_path(chunk.id());
         let meta = disk.layout().meta_path(chunk.id());
         let directory = disk.layout().directory(chunk.id());

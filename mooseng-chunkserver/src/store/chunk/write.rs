@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_env::DiskFile;
 use mooseng_env::disk::OpenMode;
 use mooseng_protocol::checksum;
 use mooseng_protocol::token::Token;
@@ -34,7 +33,7 @@ impl Chunk {
             return Err(StoreError::DamagedOnTheWay { part: replica });
         }
 
-        self.disk.space().ensure_space(bytes.len() as u64);
+        self.disk.space().ensure(bytes.len() as u64);
         let payload = Payload { offset, bytes, checksums, is_hole: false };
         let mut state = self.lock_for_data(token.version, payload.whole_blocks().as_ref())?;
         let written = LeasedChange { chunk: self, token, now }.write(&mut state, dependency, payload);
@@ -198,9 +197,8 @@ impl Chunk {
         }
         self.disk.create_log.erase(self.id());
         // A refused write leaves an empty copy, for whose deletion the next writer must not wait.
-        let is_empty =
-            || self.disk.disk.open(&self.disk.layout().data_path(self.id()), OpenMode::Read)?.is_empty();
-        if self.disk.space().is_short_of_space() && matches!(is_empty(), Ok(false)) {
+        let is_empty = || self.files().open_data(OpenMode::Read)?.is_empty();
+        if self.disk.space().is_short() && matches!(is_empty(), Ok(false)) {
             self.disk.space().note_freeing();
         }
         let removed = self.disk.layout().delete_files(self.id()).map_err(self.io());

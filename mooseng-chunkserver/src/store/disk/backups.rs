@@ -65,7 +65,7 @@ impl BackupDir<'_> {
     pub(crate) fn write(self, id: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let file = self.0.disk.open(&self.path(id, UNFINISHED), OpenMode::Write)?;
         file.write_all_at(bytes, offset)?;
-        self.0.space().consume_space(bytes.len() as u64);
+        self.0.space().consume(bytes.len() as u64);
         file.sync_data()
     }
 

@@ -61,7 +61,7 @@ impl ChunkDisk {
     pub(crate) fn classify_error(&self, replica: ReplicaId, source: io::Error) -> StoreError {
         use io::ErrorKind::{AlreadyExists, NotFound, UnexpectedEof};
         match source.kind() {
-            _ if is_full(&source) => self.space().no_space(replica),
+            _ if is_full(&source) => self.space().refusal(replica),
             NotFound => StoreError::Broken { part: replica, why: "one of its files is missing".into() },
             UnexpectedEof => {
                 StoreError::Broken { part: replica, why: "one of its files is too short".into() }

@@ -118,7 +118,7 @@ impl ChunkDisk {
         let fits = || self.space().free_bytes().saturating_sub(self.space().reserve() / 2) >= bytes;
         // A refusal may delete a surplus copy, so it must not rest on an old measurement.
         if !fits() && self.space().measure().is_ok() && !fits() {
-            self.space().ensure_space(bytes);
+            self.space().ensure(bytes);
         }
         fits()
     }

@@ -59,8 +59,8 @@ impl DiskSpace<'_> {
 
     /// Purges the quarantine if it lacks `bytes` or inodes, so that quarantined copies never cause a refusal. May
     /// block on the disk.
-    pub(in crate::store) fn ensure_space(&self, bytes: u64) {
-        if self.counted_space() < bytes && !self.disk.failed() {
+    pub(in crate::store) fn ensure(&self, bytes: u64) {
+        if self.counted_bytes() < bytes && !self.disk.failed() {
             self.check_purge(self.purge_for_space(bytes, false));
         }
     }
@@ -71,7 +71,7 @@ impl DiskSpace<'_> {
         let _guard = self.disk.purge_lock.lock();
         let mut deleted = 0;
         for step in 0..PURGE_STEPS {
-            let continues = self.counted_space() < wanted || force_step && step == 0;
+            let continues = self.counted_bytes() < wanted || force_step && step == 0;
             let count = if continues { self.disk.quarantine.delete_first(PURGE_STEP << step)? } else { 0 };
             if count == 0 {
                 break;

@@ -73,20 +73,20 @@ impl DiskSpace<'_> {
         free.saturating_sub(RESERVE_INODES.min(total / 20)) / INODES_PER_COPY
     }
 
-    /// Bytes that new copies may take. Existing copies need no inode, and may grow by [`Self::free_space`].
-    pub(crate) fn space_for_new_copies(&self) -> u64 {
-        if self.disk.limits.is_refusing.load(Ordering::Relaxed) { 0 } else { self.counted_space() }
+    /// Bytes that new copies may take. Existing copies need no inode, and may grow by [`Self::usable_bytes`].
+    pub(crate) fn bytes_for_new_copies(&self) -> u64 {
+        if self.disk.limits.is_refusing.load(Ordering::Relaxed) { 0 } else { self.counted_bytes() }
     }
 
     /// Bytes that new copies may take according to the file system's counts.
-    pub(super) fn counted_space(&self) -> u64 {
-        self.free_space().min(self.copies_left().saturating_mul(CHUNK_SIZE))
+    pub(super) fn counted_bytes(&self) -> u64 {
+        self.usable_bytes().min(self.copies_left().saturating_mul(CHUNK_SIZE))
     }
 
     /// Returns why the disk takes no new copies although it has free bytes.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         // XFS and ZFS make inodes from free blocks, so a full disk lacks both.
-        if self.disk.failed() || self.free_space() == 0 {
+        if self.disk.failed() || self.usable_bytes() == 0 {
             None
         } else if self.copies_left() == 0 {
             Some(Shortage::Inodes)
@@ -102,7 +102,7 @@ impl DiskSpace<'_> {
         let Some(_guard) = self.disk.limits.trial.try_lock() else { return Ok(()) };
         let refusals = self.disk.meter().refusals.get();
         // The counts may explain the refusal. If they improve, the trial follows then.
-        if self.counted_space() == 0 || self.disk.limits.refusals_tried.load(Ordering::Relaxed) == refusals {
+        if self.counted_bytes() == 0 || self.disk.limits.refusals_tried.load(Ordering::Relaxed) == refusals {
             return Ok(());
         }
         let paths = TRIAL_FILES.map(|name| self.disk.root.join(INCOMING).join(name));
@@ -125,7 +125,7 @@ impl DiskSpace<'_> {
     /// Creates a file with its share of a chunk. A smaller trial would pass at the edge of a quota, where copies fail.
     fn try_file(&self, path: &Path) -> io::Result<()> {
         // Half of the free space stays for the file system's overhead and for other writers.
-        let bytes = (CHUNK_SIZE.min(self.free_space() / 2) / INODES_PER_COPY).max(1);
+        let bytes = (CHUNK_SIZE.min(self.usable_bytes() / 2) / INODES_PER_COPY).max(1);
         self.disk.layout().remove_if_exists(path)?;
         let file = self.disk.disk.open(path, OpenMode::CreateNew)?;
         match file.allocate(0, bytes) {
@@ -142,7 +142,7 @@ impl DiskSpace<'_> {
         match self.shortage() {
             now if now == before => {}
             Some(shortage) => tracing::warn!(%disk, why = shortage.describe(), "disk takes no new copies"),
-            None if self.disk.failed() || self.free_space() == 0 => {}
+            None if self.disk.failed() || self.usable_bytes() == 0 => {}
             None => tracing::info!(%disk, "disk takes new copies again"),
         }
     }

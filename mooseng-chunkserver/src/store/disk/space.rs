@@ -25,13 +25,13 @@ impl ChunkDisk {
 
 impl DiskSpace<'_> {
     /// Whether a new copy of a full chunk does not fit.
-    pub(crate) fn is_short_of_space(&self) -> bool {
-        self.space_for_new_copies() < CHUNK_SIZE
+    pub(crate) fn is_short(&self) -> bool {
+        self.bytes_for_new_copies() < CHUNK_SIZE
     }
 
     /// Records that space is being freed, for which writers may wait.
     pub(in crate::store) fn note_freeing(&self) {
-        if self.is_short_of_space() {
+        if self.is_short() {
             self.disk.freeing_probes.store(FREEING_PROBES, Ordering::Relaxed);
         }
     }
@@ -51,7 +51,7 @@ impl DiskSpace<'_> {
     }
 
     /// Describes the disk, with index `disk`, for placement. Returns `None` if it accepts no new copies.
-    pub(in crate::store) fn as_space(&self, disk: usize) -> Option<Space> {
+    pub(in crate::store) fn for_placement(&self, disk: usize) -> Option<Space> {
         let total_bytes = self.total_bytes();
         let free = self.free_bytes();
         let used_bytes = total_bytes.saturating_sub(free.saturating_add(self.disk.quarantine.totals().0));
@@ -61,12 +61,12 @@ impl DiskSpace<'_> {
             device,
             total_bytes,
             used_bytes,
-            free_space: self.space_for_new_copies(),
+            free_space: self.bytes_for_new_copies(),
         })
     }
 
     /// Bytes that may still be written before the reserve is touched.
-    pub(crate) fn free_space(&self) -> u64 {
+    pub(crate) fn usable_bytes(&self) -> u64 {
         self.free_bytes().saturating_sub(self.reserve())
     }
 
@@ -76,7 +76,7 @@ impl DiskSpace<'_> {
     }
 
     /// Records a refusal for lack of space and returns the error.
-    pub(in crate::store) fn no_space(&self, replica: ReplicaId) -> StoreError {
+    pub(in crate::store) fn refusal(&self, replica: ReplicaId) -> StoreError {
         self.ask_for_space();
         StoreError::NoSpace { part: replica }
     }
@@ -90,7 +90,7 @@ impl DiskSpace<'_> {
     }
 
     /// Counts `bytes` as used until the next measurement.
-    pub(in crate::store) fn consume_space(&self, bytes: u64) {
+    pub(in crate::store) fn consume(&self, bytes: u64) {
         self.disk.free_bytes.store(self.free_bytes().saturating_sub(bytes), Ordering::Relaxed);
     }
 }

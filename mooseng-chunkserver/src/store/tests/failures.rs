@@ -146,7 +146,7 @@ fn shrunk_disk_refuses_new_copies_and_keeps_data() {
     let disk = &store.disks()[0];
     disk.probe();
     disk.space().purge_quarantine(u64::MAX);
-    assert_eq!((disk.failed(), disk.space().free_space(), disk.copies()), (false, 0, 1));
+    assert_eq!((disk.failed(), disk.space().usable_bytes(), disk.copies()), (false, 0, 1));
     assert!(matches!(store.find_or_place(id(2)), Err(StoreError::NoSpace { .. })));
     check_content(&store.find(id(1)).unwrap(), &bytes);
     assert_eq!(events.take(9), PendingReport::Incremental(vec![]), "nothing is lost");
@@ -162,9 +162,9 @@ fn write_after_a_gap_needs_space_only_for_its_bytes() {
     let lease = token(id(1), 1, 1, true);
     put(&chunk, &lease, 0, b"start").unwrap();
     let disk = &store.disks()[0];
-    disk.space().consume_space(disk.space().free_space() - 1000);
+    disk.space().consume(disk.space().usable_bytes() - 1000);
     put(&chunk, &lease, 1 << 20, b"end").unwrap();
-    assert_eq!(disk.space().free_space(), 997);
+    assert_eq!(disk.space().usable_bytes(), 997);
 }
 
 #[test]

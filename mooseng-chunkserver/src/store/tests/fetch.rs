@@ -95,7 +95,7 @@ fn fetch_to_full_disk_reports_no_space() {
     let reason = || events.take_failed(9).pop().unwrap().1.reason;
     assert!(matches!(begin(&store, &events), Err(FetchError::Store(StoreError::NoSpace { .. }))));
     assert_eq!(reason(), FetchReason::NoSpace, "less than a chunk");
-    store.disks()[0].space().consume_space(u64::MAX);
+    store.disks()[0].space().consume(u64::MAX);
     assert!(begin(&store, &events).is_err());
     assert_eq!(reason(), FetchReason::NoSpace);
     memory.set_device(9);

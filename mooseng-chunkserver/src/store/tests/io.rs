@@ -82,7 +82,7 @@ fn full_disk_refuses_write_and_keeps_data() {
     check_content(&chunk, &bytes);
     put(&chunk, &token, 10, &[9; 100]).unwrap();
     assert_eq!(get(&chunk, 9, 3).unwrap(), [bytes[9], 9, 9]);
-    store.disks()[0].space().consume_space(u64::MAX);
+    store.disks()[0].space().consume(u64::MAX);
     let other = store.find_or_place(id(2));
     assert!(matches!(other, Err(StoreError::NoSpace { .. })), "{other:?}");
 }

@@ -292,7 +292,7 @@ fn write_purges_quarantine_instead_of_failing() {
     put(&chunk, &create, 0, &big).unwrap();
     let remaining: Vec<_> = list_quarantined(&store).iter().map(|(replica, ..)| *replica).collect();
     assert_eq!(remaining, [4, 5, 6, 7].map(id), "the earliest to expire were purged");
-    chunk_disk.space().consume_space(u64::MAX);
+    chunk_disk.space().consume(u64::MAX);
     let next = store.find_or_place(id(101)).unwrap();
     put(&next, &token(id(101), 1, 1, true), 0, &big[..3 << 20]).unwrap();
     assert_eq!(chunk_disk.quarantine().totals(), (0, 0));
@@ -319,7 +319,7 @@ fn low_space_purges_earliest_expiry_first() {
     let free = disk.space().free_bytes();
     memory.set_capacity(total - free + 300_000);
     disk.probe();
-    assert!(disk.space().free_space() > 0);
+    assert!(disk.space().usable_bytes() > 0);
     disk.space().purge_quarantine(0);
     assert_eq!(disk.quarantine().totals().1, 4);
 }

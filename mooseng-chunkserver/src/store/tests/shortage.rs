@@ -110,7 +110,7 @@ fn disk_without_inodes_gets_no_new_copies_until_some_are_freed() {
     exhausted.limit(Some(0), None);
     disk.probe();
     assert_eq!(disk.space().shortage(), Some(Shortage::Inodes));
-    assert_eq!(disk.space().space_for_new_copies(), 0);
+    assert_eq!(disk.space().bytes_for_new_copies(), 0);
     for raw in 1..=20 {
         assert_eq!(store.disk_index(&create(&store, raw).unwrap()), 1);
     }
@@ -118,7 +118,7 @@ fn disk_without_inodes_gets_no_new_copies_until_some_are_freed() {
     exhausted.limit(Some(256 + 6), None);
     disk.probe();
     assert_eq!(disk.space().shortage(), None);
-    assert_eq!(disk.space().space_for_new_copies(), 3 * CHUNK_SIZE);
+    assert_eq!(disk.space().bytes_for_new_copies(), 3 * CHUNK_SIZE);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn refusal_counts_as_full_until_a_trial_passes() {
             for _ in 0..3 {
                 disk.probe();
                 assert_eq!(disk.space().shortage(), Some(Shortage::Refused));
-                assert_eq!(disk.space().space_for_new_copies(), 0);
+                assert_eq!(disk.space().bytes_for_new_copies(), 0);
             }
 
             limited.limit(free_inodes, None);
