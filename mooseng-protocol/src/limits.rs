@@ -37,8 +37,10 @@ pub const CLIENT_NAME_MAX: usize = 200;
 /// Bytes of a chunkserver's or a master's name or address.
 pub const TEXT_MAX: usize = 255;
 /// The `other_addresses` of one server.
+#[doc(hidden)]
 pub const OTHER_ADDRESSES_MAX: usize = mooseng_types::address::OTHER_ADDRESSES_MAX;
 /// Bytes of one `EchoRequest`.
+#[doc(hidden)]
 pub const ECHO_BYTES_MAX: usize = 128 << 10;
 /// Disks of one chunkserver.
 pub const DISKS_MAX: usize = 256;

@@ -13,6 +13,7 @@ pub const MASTER_PORT: u16 = 9421;
 pub const CHUNKSERVER_PORT: u16 = 9422;
 
 /// The most addresses that a server has besides its first one and that on the storage network.
+#[doc(hidden)]
 pub const OTHER_ADDRESSES_MAX: usize = 4;
 
 /// The limit of DNS on a name, and on each of its labels.

@@ -288,20 +288,16 @@ impl StagedCopy {
         let chunk = &self.chunk;
         let disk = &self.chunk.disk;
         let layout = disk.layout();
-        let data = disk.layout().data_path(chunk.id());
-        let meta = disk.layout().meta_path(chunk.id());
-        let directory = disk.layout().directory(chunk.id());
-        disk.layout().sync_incoming().map_err(|source| chunk.disk_failure(source))?;
+        let data = layout.data_path(chunk.id());
+        let meta = layout.meta_path(chunk.id());
+        let directory = layout.directory(chunk.id());
+        layout.sync_incoming().map_err(|source| chunk.disk_failure(source))?;
         // Log again, in case a catalogue was begun since the sidecar was written.
         disk.change_log.record(chunk.id()).map_err(chunk.io())?;
-        disk.layout().remove_if_exists(&meta).map_err(chunk.io())?;
+        layout.remove_if_exists(&meta).map_err(chunk.io())?;
         disk.disk.sync_dir(&directory).map_err(|source| chunk.disk_failure(source))?;
-        disk.disk
-            .rename(&disk.layout().incoming_path(chunk.id(), self.number, DATA), &data)
-            .map_err(chunk.io())?;
-        disk.disk
-            .rename(&disk.layout().incoming_path(chunk.id(), self.number, META), &meta)
-            .map_err(chunk.io())?;
+        disk.disk.rename(&layout.incoming_path(chunk.id(), self.number, DATA), &data).map_err(chunk.io())?;
+        disk.disk.rename(&layout.incoming_path(chunk.id(), self.number, META), &meta).map_err(chunk.io())?;
         disk.disk.sync_dir(&directory).map_err(|source| chunk.disk_failure(source))
     }
 }
