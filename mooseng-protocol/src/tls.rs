@@ -17,6 +17,7 @@ mod identity;
 mod import;
 mod key;
 mod node;
+mod parsed;
 mod pem;
 mod policy;
 mod provider;
@@ -50,6 +51,8 @@ pub use self::refusal::{Refusal, Rejection};
 #[doc(hidden)]
 pub use self::remedy::{REPLACE, expiry_remedy};
 pub use self::subject::{Subject, shared_key_of};
+#[doc(hidden)]
+pub use self::x509::{HttpsIdentity, self_signed_for_https};
 pub use crate::net::{ALPN_FRAMES, ALPN_GRPC};
 
 #[expect(deprecated, reason = "re-exports deprecated names")]

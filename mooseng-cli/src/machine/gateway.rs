@@ -93,18 +93,16 @@ impl Setup {
     /// Writes a self-signed certificate for an address. Returns its file and that of its key.
     fn write_https_certificate(&self, address: &Address) -> Result<(PathBuf, PathBuf)> {
         let host = address.host().trim_matches(['[', ']']);
-        let names: Vec<String> = [host.to_owned()]
-            .into_iter()
-            .chain(address.ip().is_none().then(|| format!("*.{host}")))
-            .collect();
-        let key = rcgen::KeyPair::generate()?;
-        let mut request = rcgen::CertificateParams::new(names)?;
+        let mut names = vec![host.to_owned()];
+        if address.ip().is_none() {
+            names.push(format!("*.{host}"));
+        }
         // A client finds each of several trusted certificates by its name.
-        request.distinguished_name.push(rcgen::DnType::CommonName, address.to_string());
+        let identity = mooseng_protocol::tls::self_signed_for_https(&address.to_string(), &names)?;
         let config = self.machine.daemon_config(GATEWAY);
         let certificate = config.with_extension("crt");
-        let key_file = self.write_secret(HTTPS_KEY, &key.serialize_pem())?;
-        files::create(&certificate, &request.self_signed(&key)?.pem(), 0o644, None)?;
+        let key_file = self.write_secret(HTTPS_KEY, &identity.key_pem)?;
+        files::create(&certificate, &identity.certificate_pem, 0o644, None)?;
         output::note(&format!(
             "S3 clients must trust {}, or name your own certificate in {}",
             output::path(&certificate),

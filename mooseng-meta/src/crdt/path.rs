@@ -1,7 +1,7 @@
 //! The keys of the map, and the names of conflict files.
 
 use mooseng_types::{CellId, FileName, NAME_MAX};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::{Actor, Dot};
 
@@ -20,8 +20,11 @@ impl PathHash {
     /// Returns the hash of a path in this directory.
     #[must_use]
     pub fn child(self, name: &FileName) -> Self {
-        let digest = Sha256::new().chain_update(self.0).chain_update(name.as_bytes()).finalize();
-        Self(std::array::from_fn(|at| digest[at]))
+        let mut hash = Context::new(&SHA256);
+        hash.update(&self.0);
+        hash.update(name.as_bytes());
+        let digest = hash.finish();
+        Self(std::array::from_fn(|at| digest.as_ref()[at]))
     }
 }
 

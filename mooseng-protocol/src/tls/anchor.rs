@@ -9,7 +9,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
-use super::certificate::{Fingerprint, fingerprint, parse};
+use super::certificate::{Fingerprint, fingerprint};
+use super::parsed::{parse, unix_s};
 use super::refusal::Refusal;
 use super::signatures::provider_for_chains;
 
@@ -47,8 +48,7 @@ impl Anchor {
             return Err(Refusal::Malformed);
         }
         let (leaf, rest) = chain.split_first().ok_or(Refusal::Malformed)?;
-        let start = parse(leaf)
-            .map(|certificate| TimeNs::from_timespec(certificate.validity().not_before.timestamp(), 0));
+        let start = parse(leaf).map(|certificate| TimeNs::from_timespec(unix_s(certificate.not_before), 0));
         let start = start.ok().filter(|start| start.seconds_since(now) <= NOT_BEFORE_TOLERANCE_S);
         let now = start.map_or(now, |start| start.max(now));
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds_since(TimeNs::default())));

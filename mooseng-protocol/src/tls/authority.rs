@@ -6,13 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_types::{ClusterId, TimeNs};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use x509_cert::der::oid::db::rfc5280;
 use zeroize::Zeroizing;
 
 use super::anchor::Anchor;
-use super::certificate::{Chain, Fingerprint, fingerprint, parse};
+use super::certificate::{Chain, Fingerprint, fingerprint};
 use super::error::{PkiError, invalid};
 use super::identity::CLOCK_SKEW_S;
 use super::key::{NodeKey, Request, random};
+use super::parsed::{parse, unix_s};
 use super::subject::Subject;
 use super::x509::{Draft, Party, Profile};
 use crate::role::Role;
@@ -54,9 +56,9 @@ impl AuthorityInfo {
     pub fn of(der: &[u8]) -> Result<Self, PkiError> {
         let certificate = parse(der)?;
         Ok(Self {
-            subject: certificate.subject().to_string().replace(char::is_control, "?"),
+            subject: certificate.subject_text().replace(char::is_control, "?"),
             fingerprint: fingerprint(der),
-            expires: TimeNs::from_timespec(certificate.validity().not_after.timestamp(), 0),
+            expires: TimeNs::from_timespec(unix_s(certificate.not_after), 0),
         })
     }
 }
@@ -97,7 +99,7 @@ impl Authority {
             subject: &Party::of(&successor)?,
             issuer: &Party::of(&own)?,
             not_before_s: now.timespec().0 - CLOCK_SKEW_S,
-            not_after_s: successor.validity().not_after.timestamp(),
+            not_after_s: unix_s(successor.not_after),
             profile: Profile::Authority,
         };
         let mut bytes = 0;
@@ -123,9 +125,9 @@ impl Authority {
         }
         let own = parse(&self.certificate)?;
         let now_s = now.timespec().0;
-        let end_s = own.validity().not_after.timestamp();
+        let end_s = unix_s(own.not_after);
         if now_s >= end_s {
-            let end = own.validity().not_after;
+            let end = own.not_after;
             return Err(invalid(format!(
                 "the CA expired on {end}; replace it with `mooseng cert ca rotate`"
             )));
@@ -146,7 +148,7 @@ impl Authority {
         };
         let with_host = chain(&request.host)?;
         // Nodes check no host names, so a host that the CA's name constraints exclude is left out.
-        let constrained = !matches!(own.name_constraints(), Ok(None));
+        let constrained = own.has_extension(rfc5280::ID_CE_NAME_CONSTRAINTS);
         if constrained && !self.verifies(&with_host, now) { chain("") } else { Ok(with_host) }
     }
 

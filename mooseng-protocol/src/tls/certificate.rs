@@ -4,10 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use mooseng_types::ClusterId;
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer as _;
 
-use super::error::{PkiError, invalid};
 use crate::sha256;
 
 /// Certificates in DER: a node's, its issuer's, and then those that lead to other trust anchors.
@@ -66,12 +63,5 @@ impl fmt::Display for NodeId {
 impl fmt::Debug for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PkiError> {
-    match X509Certificate::from_der(der) {
-        Ok(([], certificate)) => Ok(certificate),
-        _ => Err(invalid("a certificate is damaged: it is not valid X.509")),
     }
 }

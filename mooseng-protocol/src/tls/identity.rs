@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use mooseng_types::TimeNs;
-use x509_parser::extensions::GeneralName;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
 
-use super::certificate::{Fingerprint, NodeId, fingerprint, parse};
+use super::certificate::{Fingerprint, NodeId, fingerprint};
 use super::error::{PkiError, invalid};
+use super::parsed::{Parsed, parse, unix_s};
 use super::policy::Policy;
 use super::subject::Subject;
 
@@ -35,19 +37,13 @@ impl Identity {
 
     pub(super) fn of_der(chain: &[impl AsRef<[u8]>]) -> Result<Self, PkiError> {
         let leaf = parse(chain.first().ok_or_else(|| invalid("no certificate found"))?.as_ref())?;
-        let name = leaf.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-        let names = leaf.subject_alternative_name().ok().flatten();
-        let subject =
-            names.iter().flat_map(|names| &names.value.general_names).find_map(|other| match other {
-                GeneralName::URI(uri) => Subject::from_uri(uri, name?),
-                _ => None,
-            });
+        let subject = subject_of(&leaf);
         let subject = subject.ok_or_else(|| invalid("the certificate was not issued to a MooseNG node"))?;
         Ok(Self {
             subject,
-            node: NodeId::of_public_key(leaf.public_key().raw),
-            issued: TimeNs::from_timespec(leaf.validity().not_before.timestamp() + CLOCK_SKEW_S, 0),
-            expires: TimeNs::from_timespec(leaf.validity().not_after.timestamp(), 0),
+            node: NodeId::of_public_key(&leaf.public_key),
+            issued: TimeNs::from_timespec(unix_s(leaf.not_before) + CLOCK_SKEW_S, 0),
+            expires: TimeNs::from_timespec(unix_s(leaf.not_after), 0),
             authority: chain.get(1).map(|issuer| fingerprint(issuer.as_ref())).unwrap_or_default(),
         })
     }
@@ -88,4 +84,14 @@ impl Identity {
         let lifetime = self.expires.raw().saturating_sub(self.issued.raw());
         TimeNs::from_raw(self.issued.raw().saturating_add(lifetime / 3 * thirds))
     }
+}
+
+/// A node's certificate has its name as the common name, and the rest of its subject in a URI.
+fn subject_of(leaf: &Parsed) -> Option<Subject> {
+    let name = leaf.common_name()?;
+    let SubjectAltName(other_names) = leaf.extension()?;
+    other_names.iter().find_map(|other| match other {
+        GeneralName::UniformResourceIdentifier(uri) => Subject::from_uri(uri.as_str(), &name),
+        _ => None,
+    })
 }

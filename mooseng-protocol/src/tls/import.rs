@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::{ClusterId, TimeNs};
+use x509_cert::ext::pkix::{BasicConstraints, KeyUsage};
 
 use super::authority::{Authority, CERTIFICATE_BYTES_MAX};
-use super::certificate::parse;
 use super::error::{PkiError, invalid};
 use super::key::{NodeKey, Request};
+use super::parsed::{parse, unix_s};
 use super::pem;
 use super::subject::Subject;
 use crate::pb::SharedKey;
@@ -37,7 +38,7 @@ impl Authority {
         }
         let key = NodeKey::from_blocks(&pem::blocks(key_pem)?)?;
         let parsed = certificates.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
-        let own = parsed.iter().position(|certificate| certificate.public_key().raw == key.public());
+        let own = parsed.iter().position(|certificate| certificate.public_key == key.public());
         let own = own.ok_or_else(|| invalid("the private key does not belong to the CA certificate"))?;
         let certificate = certificates.remove(own);
         check(&certificate, now)?;
@@ -67,18 +68,18 @@ impl Authority {
 
 fn check(der: &[u8], now: TimeNs) -> Result<(), PkiError> {
     let certificate = parse(der)?;
-    let validity = certificate.validity();
+
     let now_s = now.timespec().0;
-    let problem = if !certificate.is_ca() {
+    let problem = if !certificate.extension().is_some_and(|constraints: BasicConstraints| constraints.ca) {
         "is not a CA: it lacks basicConstraints CA:TRUE; give the certificate of an issuing CA".to_owned()
-    } else if certificate.key_usage().ok().flatten().is_some_and(|usage| !usage.value.key_cert_sign()) {
+    } else if certificate.extension().is_some_and(|usage: KeyUsage| !usage.key_cert_sign()) {
         "may not sign certificates: its keyUsage lacks keyCertSign".to_owned()
-    } else if now_s >= validity.not_after.timestamp() {
-        format!("expired on {}; renew it first", validity.not_after)
-    } else if now_s < validity.not_before.timestamp() {
-        format!("is not valid before {}; check the clocks", validity.not_before)
+    } else if now_s >= unix_s(certificate.not_after) {
+        format!("expired on {}; renew it first", certificate.not_after)
+    } else if now_s < unix_s(certificate.not_before) {
+        format!("is not valid before {}; check the clocks", certificate.not_before)
     } else {
         return Ok(());
     };
-    Err(invalid(format!("the certificate {:?} {problem}", certificate.subject().to_string())))
+    Err(invalid(format!("the certificate {:?} {problem}", certificate.subject_text())))
 }

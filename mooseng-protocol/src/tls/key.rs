@@ -8,18 +8,17 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use rustls::SignatureScheme;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
-use x509_cert::der::asn1::BitString;
+use x509_cert::der::asn1::{BitString, BitStringRef};
 use x509_cert::der::oid::db::{rfc5912, rfc8410};
 use x509_cert::der::{AnyRef, Decode as _, Encode};
 use x509_cert::request::{CertReq, CertReqInfo, Version};
 use x509_cert::spki::{AlgorithmIdentifierOwned, ObjectIdentifier, SubjectPublicKeyInfoOwned};
-use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::prelude::FromDer as _;
 use zeroize::Zeroizing;
 
 use super::certificate::NodeId;
 use super::error::{PkiError, invalid};
 use super::pem::Block;
+use super::provider::provider;
 use crate::pb;
 
 /// Twice the size of a request with an RSA key of 8,192 bits.
@@ -153,20 +152,48 @@ impl Request {
         if request.csr.len() > REQUEST_BYTES_MAX {
             return Err(invalid(format!("the certificate request is larger than {REQUEST_BYTES_MAX} bytes")));
         }
-        let Ok(([], csr)) = X509CertificationRequest::from_der(&request.csr) else {
-            return Err(invalid("the certificate request is not PKCS #10 in DER"));
-        };
-        csr.verify_signature().map_err(|_| invalid("the certificate request has an invalid signature"))?;
-        Ok(Self {
-            public: csr.certification_request_info.subject_pki.raw.to_vec(),
-            host: request.host.clone(),
-        })
+        let csr = SignedRequest::decode(&request.csr)
+            .ok_or_else(|| invalid("the certificate request is not PKCS #10 in DER"))?;
+        if !csr.has_valid_signature() {
+            return Err(invalid("the certificate request has an invalid signature"));
+        }
+        Ok(Self { public: csr.public_key.to_der()?, host: request.host.clone() })
     }
 
     /// The id of the requesting node.
     #[must_use]
     pub fn node(&self) -> NodeId {
         NodeId::of_public_key(&self.public)
+    }
+}
+
+/// The parts of a `CertificationRequest` (RFC 2986) that its signature depends on.
+struct SignedRequest<'a> {
+    body: AnyRef<'a>,
+    public_key: AnyRef<'a>,
+    algorithm: AnyRef<'a>,
+    signature: BitStringRef<'a>,
+}
+
+impl<'a> SignedRequest<'a> {
+    fn decode(der: &'a [u8]) -> Option<Self> {
+        let [body, algorithm, signature] = Vec::<AnyRef<'a>>::from_der(der).ok()?[..] else { return None };
+        let [_version, _subject, public_key, ..] = body.decode_as::<Vec<AnyRef<'a>>>().ok()?[..] else {
+            return None;
+        };
+        Some(Self { body, public_key, algorithm, signature: signature.decode_as().ok()? })
+    }
+
+    fn has_valid_signature(&self) -> bool {
+        let Ok(fields) = self.public_key.decode_as::<Vec<AnyRef<'a>>>() else { return false };
+        let [key_algorithm, key] = fields[..] else { return false };
+        let Ok(key) = key.decode_as::<BitStringRef<'a>>() else { return false };
+        let Ok(body) = self.body.to_der() else { return false };
+        provider().signature_verification_algorithms.all.iter().any(|verifier| {
+            *verifier.signature_alg_id() == *self.algorithm.value()
+                && *verifier.public_key_alg_id() == *key_algorithm.value()
+                && verifier.verify_signature(key.raw_bytes(), &body, self.signature.raw_bytes()).is_ok()
+        })
     }
 }
 

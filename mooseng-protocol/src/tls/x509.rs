@@ -4,14 +4,15 @@
 //! with a repeated attribute, such as `DC=example, DC=com`.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rustls::pki_types::DnsName;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::asn1::{ContextSpecific, GeneralizedTime, Ia5String, OctetString, UtcTime};
-use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::oid::db::{rfc4519, rfc5280};
+use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
 use x509_cert::der::{self, Any, Decode as _, Encode, Tag, TagMode, TagNumber};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
@@ -24,17 +25,20 @@ use x509_cert::serial_number::SerialNumber;
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 use x509_cert::time::{Time, Validity};
 use x509_cert::{Certificate, Version};
-use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::ParsedExtension;
+use zeroize::Zeroizing;
 
 use super::certificate::NodeId;
 use super::error::PkiError;
 use super::key::{NodeKey, random};
+use super::parsed::Parsed;
+use super::pem;
 use super::subject::Subject;
 use crate::role::Role;
 
 /// `ub-common-name` of RFC 5280.
 const NAME_CHARS_MAX: usize = 64;
+/// From 1975 to 4096.
+const HTTPS_VALIDITY_S: Range<i64> = 157_766_400..67_090_118_400;
 
 /// The subject or the issuer of a certificate.
 pub(super) struct Party {
@@ -46,10 +50,7 @@ pub(super) struct Party {
 impl Party {
     pub(super) fn new(unit: &str, name: &str, public: &[u8]) -> Result<Self, PkiError> {
         let name: String = name.chars().filter(|c| !c.is_control()).take(NAME_CHARS_MAX).collect();
-        let attribute = |oid, text: &str| {
-            let value = Any::new(Tag::Utf8String, text.as_bytes())?;
-            RelativeDistinguishedName::try_from(vec![AttributeTypeAndValue { oid, value }])
-        };
+
         let common = attribute(rfc4519::CN, if name.is_empty() { unit } else { &name })?;
         let attributes = RdnSequence::from(vec![attribute(rfc4519::OU, unit)?, common]);
         Ok(Self {
@@ -60,18 +61,18 @@ impl Party {
     }
 
     /// The subject of a certificate.
-    pub(super) fn of(certificate: &X509Certificate<'_>) -> Result<Self, PkiError> {
-        let key_id =
-            certificate.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-                ParsedExtension::SubjectKeyIdentifier(id) => Some(OctetString::new(id.0)),
-                _ => None,
-            });
+    pub(super) fn of(certificate: &Parsed) -> Result<Self, PkiError> {
         Ok(Self {
-            name: Name::from_der(certificate.subject().as_raw())?,
-            public: SubjectPublicKeyInfoOwned::from_der(certificate.public_key().raw)?,
-            key_id: key_id.transpose()?,
+            name: certificate.subject_name()?,
+            public: SubjectPublicKeyInfoOwned::from_der(&certificate.public_key)?,
+            key_id: certificate.extension().map(|SubjectKeyIdentifier(id)| id),
         })
     }
+}
+
+fn attribute(oid: ObjectIdentifier, text: &str) -> der::Result<RelativeDistinguishedName> {
+    let value = Any::new(Tag::Utf8String, text.as_bytes())?;
+    RelativeDistinguishedName::try_from(vec![AttributeTypeAndValue { oid, value }])
 }
 
 /// What a certificate is for.
@@ -83,10 +84,17 @@ pub(super) enum Profile<'a> {
     Unenrolled,
     /// A node, with the host that it announces. Only servers get host names.
     Node(&'a Subject, &'a str),
+    /// An HTTPS server with these host names or addresses.
+    Https(&'a [String]),
 }
 
 impl Profile<'_> {
     fn extensions(self) -> der::Result<Vec<Extension>> {
+        // Clients trust this certificate itself, and some of them refuse an issuer whose key usage lacks `keyCertSign`.
+        if let Self::Https(hosts) = self {
+            let names = hosts.iter().map(|host| https_name(host)).collect::<der::Result<_>>()?;
+            return Ok(vec![extension(false, &SubjectAltName(names))?]);
+        }
         let ca = matches!(self, Self::Authority);
         let usage =
             if ca { KeyUsages::KeyCertSign | KeyUsages::CRLSign } else { KeyUsages::DigitalSignature.into() };
@@ -154,6 +162,46 @@ impl Draft<'_> {
             Any::encode_from(&signature)?,
         ];
         Ok(certificate.to_der()?.into())
+    }
+}
+
+/// A self-signed certificate and its private key, both in PEM.
+#[non_exhaustive]
+#[expect(missing_debug_implementations, reason = "it holds a private key")]
+pub struct HttpsIdentity {
+    /// The certificate.
+    pub certificate_pem: String,
+    /// The private key.
+    pub key_pem: Zeroizing<String>,
+}
+
+/// Makes a certificate for an HTTPS server with these host names or addresses. Nothing renews it, so it does not expire.
+pub fn self_signed_for_https(common_name: &str, hosts: &[String]) -> Result<HttpsIdentity, PkiError> {
+    let key = NodeKey::generate()?;
+    let attributes = RdnSequence::from(vec![attribute(rfc4519::CN, common_name)?]);
+    let party = Party {
+        name: Name::from_der(&attributes.to_der()?)?,
+        public: SubjectPublicKeyInfoOwned::from_der(key.public())?,
+        key_id: None,
+    };
+    let draft = Draft {
+        subject: &party,
+        issuer: &party,
+        not_before_s: HTTPS_VALIDITY_S.start,
+        not_after_s: HTTPS_VALIDITY_S.end,
+        profile: Profile::Https(hosts),
+    };
+    let certificate_pem = pem::certificates_pem(&[draft.sign(&key)?]);
+    let mut key_pem = Zeroizing::new(String::new());
+    pem::append(&mut key_pem, key.pem_label(), key.private());
+    Ok(HttpsIdentity { certificate_pem, key_pem })
+}
+
+fn https_name(host: &str) -> der::Result<GeneralName> {
+    match host.parse::<IpAddr>() {
+        Ok(IpAddr::V4(address)) => OctetString::new(address.octets().to_vec()).map(GeneralName::IpAddress),
+        Ok(IpAddr::V6(address)) => OctetString::new(address.octets().to_vec()).map(GeneralName::IpAddress),
+        Err(_) => Ia5String::new(host).map(GeneralName::DnsName),
     }
 }
 

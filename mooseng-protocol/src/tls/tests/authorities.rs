@@ -46,6 +46,60 @@ fn rsa_intermediate_imports_in_any_order() {
 }
 
 #[test]
+fn authority_with_fields_that_x509_cert_refuses_imports() {
+    let (certificate, key) = operators(&KeyPair::generate().unwrap(), |params| {
+        params.not_before = date_time_ymd(1960, 1, 1);
+        params.serial_number = Some(vec![0x7f; 32].into());
+        params.custom_extensions =
+            vec![rcgen::CustomExtension::from_oid_content(&[2, 25, u64::MAX], vec![5, 0])];
+    });
+    let imported = Authority::import(&certificate, &key, now()).unwrap();
+    assert!(<x509_cert::Certificate as x509_cert::der::Decode>::from_der(imported.certificate()).is_err());
+    assert_eq!(AuthorityInfo::of(imported.certificate()).unwrap().subject, "CN=rcgen self signed cert");
+    assert_works(&imported);
+}
+
+#[test]
+fn requests_of_another_library_need_a_valid_signature() {
+    for algorithm in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519] {
+        let key = KeyPair::generate_for(algorithm).unwrap();
+        let mut csr = CertificateParams::default().serialize_request(&key).unwrap().der().to_vec();
+        let parse = |csr: &[u8]| {
+            Request::parse(&crate::pb::CertificateRequest { csr: csr.to_vec().into(), host: String::new() })
+        };
+        assert_eq!(
+            parse(&csr).unwrap().node(),
+            NodeId::of_public_key(&rcgen::PublicKeyData::subject_public_key_info(&key))
+        );
+        *csr.last_mut().unwrap() ^= 1;
+        assert!(parse(&csr).unwrap_err().to_string().contains("invalid signature"));
+    }
+}
+
+#[test]
+fn https_certificate_verifies_for_its_hosts() {
+    use rustls::client::danger::ServerCertVerifier as _;
+    use rustls::pki_types::pem::PemObject as _;
+    use rustls::pki_types::{CertificateDer, UnixTime};
+
+    let identity = self_signed_for_https("s3:9443", &["*.s3.example".into(), "fd00::1".into()]).unwrap();
+    let certificate = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes()).unwrap();
+    assert!(KeyPair::from_pem(&identity.key_pem).is_ok());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(certificate.clone()).unwrap();
+    let verifier =
+        rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider::provider())
+            .build()
+            .unwrap();
+    let accepts = |host: &str| {
+        verifier
+            .verify_server_cert(&certificate, &[], &host.try_into().unwrap(), &[], UnixTime::now())
+            .is_ok()
+    };
+    assert_eq!(["bucket.s3.example", "fd00::1", "other.example"].map(accepts), [true, true, false]);
+}
+
+#[test]
 fn unusable_authorities_are_explained() {
     let pair = KeyPair::generate().unwrap();
     let (good, key) = operators(&pair, |_| {});

@@ -102,7 +102,7 @@ fn node_certificate_cannot_issue() {
     let own = issue(&authority, &key, &subject(Role::Client), now());
     let draft = Draft {
         subject: &Party::new("admin", "node", NodeKey::generate().unwrap().public()).unwrap(),
-        issuer: &Party::of(&certificate::parse(&own[0]).unwrap()).unwrap(),
+        issuer: &Party::of(&parsed::parse(&own[0]).unwrap()).unwrap(),
         not_before_s: 0,
         not_after_s: in_days(1).timespec().0,
         profile: Profile::Node(&subject(Role::Admin), ""),
