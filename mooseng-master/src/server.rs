@@ -3,7 +3,7 @@
 //! *Wait for events → feed the core → end the turn → perform the effects.* Everything that one turn reads becomes one
 //! log batch and one message per peer. The log writer and the flusher are separate threads, which signal durability with
 //! a flag and a wake-up. Only under light load and with a fast disk does this thread write the log itself, with a standby
-//! thread ready to take over the loop (`direct_write`). It does wait for the store on a cache miss; `pacemaker` sends the
+//! thread ready to take over the loop (`direct_write`). It does wait for the store on a cache miss; `heartbeat_thread` sends the
 //! heartbeats if that takes long.
 //!
 //! `turn` has the order of work, `input` feeds the core, and `effects` performs its effects.
@@ -22,6 +22,7 @@ mod facade;
 mod fair_queue;
 mod flusher;
 pub(crate) mod grpc;
+mod heartbeat_thread;
 mod in_flight;
 mod inbox;
 mod input;
@@ -31,7 +32,6 @@ mod maintenance;
 mod metrics;
 mod network;
 mod outgoing;
-mod pacemaker;
 mod peers;
 mod ready;
 mod remembered;
@@ -73,13 +73,13 @@ use self::connections::Connections;
 use self::direct_write::LoadTracker;
 use self::facade::Facade;
 use self::flusher::Flush;
+use self::heartbeat_thread::HeartbeatThread;
 use self::listener::Listener;
 use self::maintenance::Maintenance;
 use self::metrics::Monitor;
 use self::network::Network;
-use self::pacemaker::Pacemaker;
 use self::peers::Peers;
-use self::remembered::Remembered;
+use self::remembered::SavedAddresses;
 use self::security::Security;
 use self::snapshots::{Incoming, Snapshots};
 use self::stores::Stores;
@@ -119,9 +119,9 @@ pub struct Server {
     listener: Listener,
     connections: Connections,
     security: Security,
-    pacemaker: Pacemaker,
+    heartbeat_thread: HeartbeatThread,
     network: Network,
-    remembered: Remembered,
+    remembered: SavedAddresses,
     /// Until when clients wait for a lease after a long turn.
     renewing_until: Duration,
     backlogs: Backlogs,
@@ -226,7 +226,13 @@ impl Server {
         Ok(Self {
             gateway: Gateway::new(relay),
             network: Network::start(to_peer, threads, &inbox)?,
-            pacemaker: Pacemaker::start(threads, Arc::clone(&clock), peers, &poll, config.heartbeat)?,
+            heartbeat_thread: HeartbeatThread::start(
+                threads,
+                Arc::clone(&clock),
+                peers,
+                &poll,
+                config.heartbeat,
+            )?,
             metrics,
             monitor: Arc::new(monitor),
             core,
@@ -235,7 +241,7 @@ impl Server {
             listener,
             connections: Connections::new(FIRST_CONNECTION, Capacity::of(open_files_limit())),
             security,
-            remembered: Remembered::new(config),
+            remembered: SavedAddresses::new(config),
             renewing_until: Duration::ZERO,
             backlogs: Backlogs::start(threads, &inbox, config.data.clone())?,
             log,

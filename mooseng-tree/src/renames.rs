@@ -20,7 +20,7 @@ fn rename((from, name): (&Directory, &OsStr), (to, new_name): (&Directory, &OsSt
 }
 
 /// Frees a name. The restore then removes its object, like any that was added.
-fn vacate(directory: &Directory, name: &OsStr) -> Result<()> {
+fn free_name(directory: &Directory, name: &OsStr) -> Result<()> {
     match directory.stat(name) {
         Ok(_) => rename((directory, name), (directory, &temporary_name())),
         Err(_) => Ok(()),
@@ -34,7 +34,7 @@ fn resolve<'a>(root: &Directory, path: &'a Path, creates: bool) -> Result<(Direc
     let last = names.next_back().context("the root has no name")?;
     for name in names {
         if creates && !at.stat(name).is_ok_and(|stat| stat.is_dir()) {
-            vacate(&at, name)?;
+            free_name(&at, name)?;
             DirBuilder::new().mode(0o700).create(at.entry(name))?;
         }
         at = at.enter(name)?;
@@ -66,7 +66,7 @@ pub(crate) fn undo(wanted: &Object, kept: &Object, live: Entry<'_>, observer: &d
     }
     for (path, (parent, name), aside) in &moved {
         let returned = resolve(live, path, true).and_then(|(to, new_name)| {
-            vacate(&to, new_name).and_then(|()| rename((parent, aside), (&to, new_name)))
+            free_name(&to, new_name).and_then(|()| rename((parent, aside), (&to, new_name)))
         });
         if let Err(error) = returned {
             rename((parent, aside), (parent, name)).ok();

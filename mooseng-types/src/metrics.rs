@@ -1,7 +1,7 @@
 //! Metrics: their definitions, the atomic cells that hot paths update, and the samples of one scrape.
 //!
 //! A crate defines its metrics once, with [`define_metrics!`](crate::define_metrics). Samples can only be added for a
-//! definition, and a test in each crate compares the definitions with `docs/metrics.md`.
+//! definition, and `cargo xtask references` writes the tables in `docs/metrics.md` from the definitions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -40,16 +40,19 @@ pub struct Metric {
     pub help: &'static str,
 }
 
-/// Defines a private static for each metric, and a list of all of them under the given name.
+/// Defines a private static for each metric. With a leading `NAME:`, tests also get a list of all of them under that name.
 #[macro_export]
 macro_rules! define_metrics {
-    ($all:ident: $($id:ident = $kind:ident $name:literal [$($label:ident),*] $help:literal;)*) => {
+    ($($id:ident = $kind:ident $name:literal [$($label:ident),*] $help:literal;)*) => {
         $(static $id: $crate::metrics::Metric = $crate::metrics::Metric {
             name: $name,
             kind: $crate::metrics::Kind::$kind,
             labels: &[$(stringify!($label)),*],
             help: $help,
         };)*
+    };
+    ($all:ident: $($id:ident = $kind:ident $name:literal [$($label:ident),*] $help:literal;)*) => {
+        $crate::define_metrics! { $($id = $kind $name [$($label),*] $help;)* }
         #[cfg(test)]
         static $all: &[&$crate::metrics::Metric] = &[$(&$id),*];
     };

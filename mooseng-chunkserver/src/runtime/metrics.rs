@@ -18,7 +18,6 @@ use crate::store::{ChunkDisk, Operation, Shortage};
 const LEADER_GRACE: Duration = Duration::from_secs(5);
 
 mooseng_types::define_metrics! {
-    METRICS:
     RECEIVED = Counter "mooseng_chunkserver_received_bytes_total" [] "Chunk data received in requests.";
     SENT = Counter "mooseng_chunkserver_sent_bytes_total" [] "Chunk data sent in replies.";
     COPIED = Counter "mooseng_chunkserver_copied_bytes_total" [] "Data that this server has copied for `copy_file_range`.";
@@ -157,15 +156,4 @@ fn collect_io(samples: &mut Samples, path: &str, disk: &ChunkDisk) {
     }
     samples.set(&ERRORS, &[path, "space"], meter.refusals.get());
     samples.set(&ERRORS, &[path, "io"], meter.errors.get());
-}
-
-#[cfg(test)]
-mod tests {
-    use mooseng_types::metrics::{manual_table, table_under};
-
-    #[test]
-    fn manual_lists_exactly_these_metrics() {
-        let manual = include_str!("../../testdata/metrics.md");
-        assert_eq!(table_under(manual, "### Chunkserver metrics"), manual_table(super::METRICS));
-    }
 }

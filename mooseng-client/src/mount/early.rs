@@ -14,7 +14,7 @@ use super::cluster::{ConnectedCluster, NoLeader, Target};
 use super::place::Place;
 use super::{RECONNECT_PAUSE, kernel, stop};
 use crate::ClientError;
-use crate::fuse::succession::{Negotiator, Protocol, WaitingRoom};
+use crate::fuse::succession::{Negotiator, Protocol, StartupServer};
 
 /// How long the caller waits for a cluster that is up, and so for the error of a wrong key or directory. After that, only
 /// the log and the programs' calls can report one.
@@ -108,7 +108,7 @@ impl EarlyMount {
     /// Keeps programs waiting until the cluster is reached. Returns `None` if the mount has ended before.
     pub(super) fn wait(&self, target: &Target, search: &Search) -> Result<Option<ConnectedCluster>> {
         let clock = SystemClock::default();
-        let mut room = WaitingRoom::new(self.device.as_fd(), &target.options)?;
+        let mut room = StartupServer::new(self.device.as_fd(), &target.options)?;
         let mut last_refusal = None;
         let mut next_log = Duration::ZERO;
         while !self.is_signalled() {

@@ -10,7 +10,6 @@ use crate::fuse::{Calls, Phase};
 use crate::{Client, Namespace};
 
 mooseng_types::define_metrics! {
-    METRICS:
     DURATION = Histogram "mooseng_mount_request_duration_seconds" [kind] "The latency of the kernel's requests: `query`, `read` (also of links), `change` (also writes), `write_back` from the page cache, `flush`, `sync` and `release`.";
     IN_PROGRESS = Gauge "mooseng_mount_requests_in_progress" [] "The kernel's requests that have not ended.";
     READ = Counter "mooseng_mount_read_bytes_total" [] "Chunk data read, including short-circuit reads.";
@@ -85,16 +84,5 @@ impl Source for Monitor {
             return Err("no contact with a leader");
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use mooseng_types::metrics::{manual_table, table_under};
-
-    #[test]
-    fn manual_lists_exactly_these_metrics() {
-        let manual = include_str!("../../testdata/metrics.md");
-        assert_eq!(table_under(manual, "### Mount metrics"), manual_table(super::METRICS));
     }
 }

@@ -18,7 +18,7 @@ use super::{RECONNECT_PAUSE, instance, memory, stop};
 use crate::common::config::ClientOptions;
 use crate::common::ledger::{Ledger, Memory, Topic};
 use crate::fuse::control::UPGRADED;
-use crate::fuse::succession::{StandIn, invalidate_inherited};
+use crate::fuse::succession::{InterimServer, invalidate_inherited};
 use crate::{ClientError, Namespace};
 
 /// The masters that a successor starts with: the leader, and then the most recently learnt.
@@ -88,7 +88,7 @@ fn reconnect(
     ledger: &Ledger,
 ) -> Result<Arc<Namespace>> {
     let clock = SystemClock::default();
-    let stand_in = StandIn::new(device, setup.mounted().root, ledger)?;
+    let stand_in = InterimServer::new(device, setup.mounted().root, ledger)?;
     let attempt = || Namespace::connect_with_ledger(options.clone(), setup.key(), ledger.clone());
     let retry = || {
         clock.sleep(RECONNECT_PAUSE);

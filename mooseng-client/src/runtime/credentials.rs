@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::failure::{Failure, PanicGuard};
 use super::lockout::Lockout;
-use super::remembered::Remembered;
+use super::remembered::SavedMasters;
 use crate::common::config::ClientOptions;
 use crate::{ClientError, Result};
 
@@ -23,7 +23,7 @@ pub(crate) struct Credentials {
     key: Option<PrincipalKey>,
     endpoint: Arc<Endpoint>,
     pub(crate) lockout: Lockout,
-    pub(crate) remembered: Remembered,
+    pub(crate) remembered: SavedMasters,
     masters: Arc<Mutex<KnownMasters>>,
     agent: OnceLock<Agent>,
 }
@@ -65,7 +65,7 @@ impl Credentials {
             key,
             endpoint: Endpoint::new(node),
             lockout: Lockout::default(),
-            remembered: Remembered::new(options),
+            remembered: SavedMasters::new(options),
             masters: Arc::new(Mutex::new(masters)),
             agent: OnceLock::new(),
         }))

@@ -10,7 +10,7 @@ use crate::common::config::ClientOptions;
 
 /// Does nothing for a client without a configuration file.
 #[derive(Debug)]
-pub(crate) struct Remembered {
+pub(crate) struct SavedMasters {
     config: Option<PathBuf>,
     configured: Vec<String>,
     /// What the root cell's leader has reported last.
@@ -19,7 +19,7 @@ pub(crate) struct Remembered {
     reloaded: Mutex<Vec<String>>,
 }
 
-impl Remembered {
+impl SavedMasters {
     pub(crate) fn new(options: &ClientOptions) -> Self {
         Self {
             config: options.source_file.clone(),

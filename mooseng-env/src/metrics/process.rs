@@ -10,7 +10,6 @@ use crate::daemon::open_files_limit;
 use crate::procfs;
 
 mooseng_types::define_metrics! {
-    METRICS:
     INFO = Gauge "mooseng_build_info" [daemon, name, version] "Always 1. The labels identify the process.";
     READY = Gauge "mooseng_ready" [daemon] "1 if `/readyz` succeeds.";
     STARTED = Gauge "process_start_time_seconds" [] "The start of the process, in Unix time.";
@@ -67,15 +66,4 @@ fn open_descriptors() -> Option<u64> {
     const DIRECTORY: &str = "/proc/self/fd";
     let size = std::fs::metadata(DIRECTORY).ok()?.len();
     if size > 0 { Some(size) } else { Some(std::fs::read_dir(DIRECTORY).ok()?.count() as u64) }
-}
-
-#[cfg(test)]
-mod tests {
-    use mooseng_types::metrics::{manual_table, table_under};
-
-    #[test]
-    fn manual_lists_exactly_these_metrics() {
-        let manual = include_str!("../../testdata/metrics.md");
-        assert_eq!(table_under(manual, "### Process metrics"), manual_table(super::METRICS));
-    }
 }

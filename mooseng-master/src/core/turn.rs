@@ -107,7 +107,7 @@ impl MasterCore {
         self.groups.iter().any(|group| group.leads() && !group.node().may_serve_reads(now))
     }
 
-    /// Returns what the pacemaker sends while this core is blocked, with the recipients.
+    /// Returns what the heartbeat thread sends while this core is blocked, with the recipients.
     #[doc(hidden)]
     #[must_use]
     pub fn pulses(&self) -> Vec<(MasterId, PeerMessages)> {

@@ -131,7 +131,7 @@ pub enum Advice {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Complaint {
+struct BlockedWrite {
     committed: ChunkVersion,
     region: String,
     first: Duration,
@@ -157,7 +157,7 @@ pub struct Failover {
     led_since: Option<Duration>,
     /// The time up to which silence counts, while nodes cannot connect to this master.
     pub(crate) silence_until: Option<Duration>,
-    complaints: BTreeMap<(InodeId, ChunkIndex), Complaint>,
+    complaints: BTreeMap<(InodeId, ChunkIndex), BlockedWrite>,
     /// The region that a chain has kept failing to reach, and when.
     unreachable: Option<(String, Duration)>,
     /// When a writer was last blocked by a single server.
@@ -212,7 +212,7 @@ impl Failover {
             Fault::Local | Fault::Link | Fault::Cut => self.complain(now, blocked),
         };
         let Some(proven) = proven else {
-            let is_ripe = |complaint: &Complaint| !within(complaint.first, now, RETRY_UNTIL);
+            let is_ripe = |complaint: &BlockedWrite| !within(complaint.first, now, RETRY_UNTIL);
             let is_imminent =
                 policy == LossPolicy::Auto && self.complaints.get(&blocked.chunk).is_some_and(is_ripe);
             return if is_imminent { Advice::Wait } else { Advice::Retry };
@@ -240,7 +240,7 @@ impl Failover {
         }
         // A second witness replaces the second attempt, which a change of leader would otherwise repeat.
         let first = if blocked.fault == Fault::Cut { now.saturating_sub(RETRY_UNTIL) } else { now };
-        let new = || Complaint { committed, region: region.to_owned(), first, last: now, proven: None };
+        let new = || BlockedWrite { committed, region: region.to_owned(), first, last: now, proven: None };
         let complaint = self.complaints.entry(chunk).or_insert_with(new);
         if complaint.committed != committed
             || complaint.region != region

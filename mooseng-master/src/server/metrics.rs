@@ -30,7 +30,6 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 const UNAPPLIED_MAX: u64 = 10_000;
 
 mooseng_types::define_metrics! {
-    METRICS:
     STALL = Gauge "mooseng_master_loop_stall_seconds" [] "The time since the event loop's last tick, which is due every 10 ms.";
     TURN = Histogram "mooseng_master_loop_turn_duration_seconds" [] "The time that a turn of the event loop took, without its wait for events.";
     LOG_WRITE = Histogram "mooseng_raft_log_write_duration_seconds" [] "The time to append a batch to the log and sync it.";
@@ -226,15 +225,8 @@ fn export_cache(tables: &[pb::CacheStatus], samples: &mut Samples) {
 #[cfg(test)]
 mod tests {
     use mooseng_env::SystemClock;
-    use mooseng_types::metrics::{manual_table, table_under};
 
     use super::*;
-
-    #[test]
-    fn manual_lists_exactly_these_metrics() {
-        let manual = include_str!("../../testdata/metrics.md");
-        assert_eq!(table_under(manual, "### Master metrics"), manual_table(METRICS));
-    }
 
     #[test]
     fn stalled_loop_leaves_the_atomic_counters() {

@@ -8,13 +8,13 @@ use crate::config::Config;
 use crate::group::Group;
 
 #[derive(Debug)]
-pub(super) struct Remembered {
+pub(super) struct SavedAddresses {
     file: KnownMasters,
     configured: Vec<String>,
     stored: Vec<String>,
 }
 
-impl Remembered {
+impl SavedAddresses {
     pub(super) fn new(config: &Config) -> Self {
         let configured = config.peers.iter().map(|peer| peer.address.clone()).collect();
         Self { file: KnownMasters::in_data(&config.data), configured, stored: Vec::new() }

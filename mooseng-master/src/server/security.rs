@@ -124,7 +124,7 @@ impl Server {
         if std::mem::replace(&mut self.security.swept, generation) == generation {
             return;
         }
-        self.pacemaker.peers().sweep(&node, self.poll.registry());
+        self.heartbeat_thread.peers().sweep(&node, self.poll.registry());
         let refused = self.connections.no_longer_admitted(&node);
         if let Some((_, example)) = refused.first() {
             let closed = refused.len();

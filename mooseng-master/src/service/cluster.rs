@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mooseng_env::Entropy;
 use mooseng_meta::MetaState;
-use mooseng_protocol::paths::Board;
+use mooseng_protocol::paths::ReportTable;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::Tuning;
 
@@ -31,7 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) registry: Registry,
     pub(crate) versions: NodeVersions,
     pub(crate) daemons: Daemons,
-    pub(super) paths: Board,
+    pub(super) paths: ReportTable,
     /// The state of the backups, from the runtime.
     pub(crate) backup: Option<mooseng_protocol::pb::BackupSummary>,
     pub(super) fitness: Fitness,
@@ -56,7 +56,7 @@ impl Cluster {
             registry: Registry::of_state(root),
             versions: NodeVersions::default(),
             daemons: Daemons::default(),
-            paths: Board::default(),
+            paths: ReportTable::default(),
             backup: None,
             fitness: Fitness::default(),
             security: SecurityWork::default(),

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use mooseng_types::CellId;
 
-use self::judge::Judge;
+use self::judge::FitnessCheck;
 use self::reports::Reports;
 
 /// This master's knowledge of which masters can serve.
 #[derive(Debug, Default)]
 pub(crate) struct Fitness {
     pub(super) reports: Reports,
-    pub(super) judges: BTreeMap<CellId, Judge>,
+    pub(super) judges: BTreeMap<CellId, FitnessCheck>,
     pub(super) next_poll: Duration,
     pub(super) polls: u64,
 }

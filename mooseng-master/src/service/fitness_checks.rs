@@ -18,7 +18,7 @@ use super::action::Envelope;
 use super::cluster::Cluster;
 use super::fitness::Fitness;
 use super::fitness::contacts::{ClientHash, Contact, Machine};
-use super::fitness::judge::{Decision, Judge, Observation, Voter};
+use super::fitness::judge::{Decision, FitnessCheck, Observation, Voter};
 use super::fitness::unreached::Unreached;
 use super::outbox::Outbox;
 use super::security::certificate_lifetime;
@@ -95,7 +95,8 @@ impl Service {
         let cell = group.cell();
         let is_busy = self.cluster.is_busy(now);
         let Cluster { fitness: Fitness { reports, judges, .. }, registry, config, .. } = &mut self.cluster;
-        let judge = judges.entry(cell).or_insert_with(|| Judge::new(cell, config.session_timeout, now));
+        let judge =
+            judges.entry(cell).or_insert_with(|| FitnessCheck::new(cell, config.session_timeout, now));
         if judge.leader() == Some(own) && !group.leads() {
             close_connections(&judge.unreached, cell, registry, &mut self.out);
         }
@@ -202,7 +203,7 @@ fn close_connections(unreached: &Unreached, cell: CellId, registry: &Registry, o
     }
 }
 
-fn cell_fitness(group: &Group, judge: &Judge, redirected_max: usize, now: Duration) -> CellFitness {
+fn cell_fitness(group: &Group, judge: &FitnessCheck, redirected_max: usize, now: Duration) -> CellFitness {
     let mut cell = CellFitness {
         cell: group.cell().raw().into(),
         term: group.node().term(),

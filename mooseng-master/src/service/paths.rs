@@ -1,4 +1,4 @@
-//! Keeps the master's board of addresses and broken paths. Clients and chunkservers call every master, and the masters
+//! Keeps the master's table of reported addresses and broken paths. Clients and chunkservers call every master, and the masters
 //! send each other cell messages.
 
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::registry::sessions::display_name;
 const REPORTS_MAX: usize = 32;
 
 impl Service {
-    /// Sends this master's own request to all masters, and answers it from the board.
+    /// Sends this master's own request to all masters, and answers it from the report table.
     pub(crate) fn exchange_own_paths(
         &mut self,
         request: ExchangePathsRequest,
@@ -51,7 +51,7 @@ impl Service {
     }
 }
 
-/// Returns a node's report if it cannot reach the leader, whose board is the one that `health` reads.
+/// Returns a node's report if it cannot reach the leader, whose report table is the one that `health` reads.
 fn report_for_leader(root: &Group, from: &Reporter, request: &ExchangePathsRequest) -> Option<PathReport> {
     let leader = root.leader_address()?;
     if request.problems.iter().all(|problem| problem.server != leader) {

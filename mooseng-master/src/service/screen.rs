@@ -110,7 +110,7 @@ pub(super) trait Screened: Rpc {
     /// The session that it names, or 0.
     fn session(&self) -> u64;
 
-    /// Masks every inode number in it, and withdraws wishes that the export cannot grant.
+    /// Masks every inode number in it, and withdraws the options that the export cannot grant.
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError>;
 
     /// Checks the permission for a read. This follows the handler, which first recalls other clients' buffered changes.

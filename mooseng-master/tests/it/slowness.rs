@@ -23,7 +23,7 @@ const HOLD_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 struct HoldingClock {
     clock: Arc<StoppableClock>,
-    /// The pacemaker reads the time once in each round.
+    /// The heartbeat thread reads the time once in each round.
     pacemaker_rounds: AtomicU64,
     holds_loop: AtomicBool,
     holds_senders: AtomicBool,
@@ -86,7 +86,7 @@ fn blocked_leader_is_replaced_only_after_seconds() {
     let leader = without_elections(&mut cluster, &time, |cluster, leader| {
         clock_of(leader).holds_loop.store(true, SeqCst);
         let rounds = || clock_of(leader).pacemaker_rounds.load(SeqCst);
-        // Time passes no faster than the pacemaker and the followers run.
+        // Time passes no faster than the heartbeat thread and the followers run.
         for step in 1..=45 {
             time.advance(Duration::from_millis(100));
             let before = rounds();

@@ -1,4 +1,4 @@
-//! The catalogue of health conditions. A test holds the table in `docs/health.md` equal to it.
+//! The catalogue of health conditions. `cargo xtask references` writes the table in `docs/health.md` from it.
 
 /// A kind of problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -334,23 +334,3 @@ pub const CONDITIONS: &[Condition] = &[
         command: "mooseng tls status",
     },
 ];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn manual_lists_exactly_these_conditions() {
-        let manual =
-            include_str!("../../testdata/health.md").lines().skip_while(|line| *line != "## Conditions");
-        let table = manual.skip_while(|line| !line.starts_with("|-")).skip(1);
-        let listed: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
-        let row = |condition: &Condition| {
-            format!(
-                "| `{}` | {} | {} | `{}` |",
-                condition.id, condition.meaning, condition.remedy, condition.command
-            )
-        };
-        assert_eq!(listed, CONDITIONS.iter().map(row).collect::<Vec<_>>());
-    }
-}

@@ -7,7 +7,6 @@ use mooseng_types::metrics::{Samples, Value};
 use super::Snapshot;
 
 mooseng_types::define_metrics! {
-    METRICS:
     DURATION = Histogram "mooseng_rpc_duration_seconds" [daemon, request] "The latency of completed requests: those that a server received, or that a mount sent.";
     IN_FLIGHT = Gauge "mooseng_rpc_in_flight" [daemon, request] "Requests that have no reply yet.";
     ERRORS = Counter "mooseng_rpc_errors_total" [daemon, request, outcome] "Requests that were `refused` permanently, `failed` in a way that a retry may resolve, or were `lost` with their connection.";
@@ -39,18 +38,12 @@ impl Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use mooseng_types::metrics::{Histogram, manual_table, table_under};
+    use mooseng_types::metrics::Histogram;
 
     use super::*;
     use crate::pb::LookupRequest;
     use crate::rpc::Rpc as _;
     use crate::rpc_metrics::{Outcome, RpcMetrics};
-
-    #[test]
-    fn manual_lists_exactly_these_metrics() {
-        let manual = include_str!("../../testdata/metrics.md");
-        assert_eq!(table_under(manual, "### Request metrics"), manual_table(METRICS));
-    }
 
     #[test]
     fn buckets_match_those_of_other_histograms() {

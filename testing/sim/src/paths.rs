@@ -11,7 +11,7 @@ mod node;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mooseng_protocol::paths::{AddressKind, Board, Segments};
+use mooseng_protocol::paths::{AddressKind, ReportTable, Segments};
 use mooseng_protocol::schema::{PathFault, PathProblemKind};
 
 use self::network::{NODES, Network, SERVERS, first_address};
@@ -28,18 +28,19 @@ pub fn run(seed: u64) -> Result<BTreeSet<PathProblemKind>, String> {
     let mut rng = Rng::new(seed);
     let mut network = Network::default();
     let mut nodes: Vec<Node> = (0..NODES).map(Node::new).collect();
-    let mut board = Board::default();
+    let mut report_table = ReportTable::default();
     let mut now = Duration::ZERO;
     let mut reported = BTreeSet::new();
     for _ in 0..INTERVALS {
         let end = now + INTERVAL;
         while now < end {
             for node in nodes.iter_mut().filter(|node| network.is_up(node.number)) {
-                node.step(&network, &mut board, now);
+                node.step(&network, &mut report_table, now);
             }
             now += STEP;
         }
-        let checked = check_connections(&nodes, &network).and_then(|()| check_reports(&board, &network, now));
+        let checked =
+            check_connections(&nodes, &network).and_then(|()| check_reports(&report_table, &network, now));
         reported
             .extend(checked.map_err(|problem| format!("seed {seed}, {now:?}: {problem}, with {network:?}"))?);
         network.change(&mut rng);
@@ -63,10 +64,14 @@ fn check_connections(nodes: &[Node], network: &Network) -> Result<(), String> {
 }
 
 /// The master reports each broken path between two nodes that are up, each dead name server of a server, and nothing else.
-fn check_reports(board: &Board, network: &Network, now: Duration) -> Result<Vec<PathProblemKind>, String> {
+fn check_reports(
+    report_table: &ReportTable,
+    network: &Network,
+    now: Duration,
+) -> Result<Vec<PathProblemKind>, String> {
     let mut found = BTreeSet::new();
     let mut without_names = BTreeSet::new();
-    for report in board.reports(now) {
+    for report in report_table.reports(now) {
         for problem in report.problems {
             if problem.kind() == PathProblemKind::Name {
                 without_names.insert(report.name.clone());

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::Kernel;
 use super::state::bypass::Bypass;
-use super::state::{JUST_CHANGED, PageRead, ReadReply, Reception};
+use super::state::{AttrOutcome, JUST_CHANGED, PageRead, ReadReply};
 use crate::fuse::FuseFs;
 use crate::fuse::serving::calls::Call;
 use crate::pure::file::Pages;
@@ -89,7 +89,7 @@ impl Coherence<'_> {
 
     /// Raises the kernel's length before it gets these attributes. By itself it would raise the length first, and show the
     /// padding of the old last page. If it discarded the reply, a program would get a length that it cannot map.
-    pub(crate) fn prepare_length(&self, attr: &Attributes, reception: Reception) {
+    pub(crate) fn prepare_length(&self, attr: &Attributes, reception: AttrOutcome) {
         if attr.kind != FileKind::File || self.writes_back {
             return;
         }
@@ -104,7 +104,7 @@ impl Coherence<'_> {
         if !pages_follow && !self.client.inodes.opens().is_open(inode) {
             return;
         }
-        if reception != Reception::Applies {
+        if reception != AttrOutcome::Applies {
             self.kernel.await_applied(inode, |state| state.raise_waits_until(attr.size));
         }
         // The call that was awaited may have truncated the file.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use fuser::{FileHandle, FopenFlags, OpenAccMode, OpenFlags};
 use parking_lot::Mutex;
 
-use super::state::Reception;
+use super::state::AttrOutcome;
 use crate::OpenFile;
 use crate::common::interrupt;
 use crate::fuse::FuseFs;
@@ -73,7 +73,7 @@ impl FuseFs {
             let recent_attr =
                 |file: Arc<OpenFile>| interrupt::within(LENGTH_WAIT, || fs.client.attrs.file_attr(&file));
             for attr in files.map(recent_attr).filter_map(Result::ok) {
-                fs.coherence().prepare_length(&attr, Reception::NeedsLength);
+                fs.coherence().prepare_length(&attr, AttrOutcome::NeedsLength);
             }
             fs.followers.end_round();
         };

@@ -47,7 +47,7 @@ impl Notice {
 
 /// What the kernel does with the attributes in a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Reception {
+pub(crate) enum AttrOutcome {
     /// It discards them after a notice or a write since the request. It may check permissions against them.
     MayDiscard,
     /// The same, for a caller that needs the length and not new permissions.
@@ -243,7 +243,7 @@ impl ObjectState {
     pub(crate) fn plan_reply(
         &mut self,
         attr: &Attributes,
-        reception: Reception,
+        reception: AttrOutcome,
         now: Duration,
     ) -> Option<u64> {
         self.note_growth(attr.size, now);
@@ -254,15 +254,15 @@ impl ObjectState {
     }
 
     /// A raise would make the kernel discard the reply, and check the caller against the old mode.
-    fn sends_permissions_first(&self, attr: &Attributes, reception: Reception) -> bool {
-        reception == Reception::MayDiscard && self.sent.former_access(attr).is_some()
+    fn sends_permissions_first(&self, attr: &Attributes, reception: AttrOutcome) -> bool {
+        reception == AttrOutcome::MayDiscard && self.sent.former_access(attr).is_some()
     }
 
     /// Records the attributes that are about to be sent to a thread, which the kernel caches until `until` without a lease.
     pub(crate) fn record_reply(
         &mut self,
         attr: &Attributes,
-        reception: Reception,
+        reception: AttrOutcome,
         thread: u32,
         now: Duration,
         until: Duration,
@@ -272,7 +272,7 @@ impl ObjectState {
         }
         self.sent.record(attr, reception, until);
         self.length.send(attr.size);
-        if reception == Reception::Applies {
+        if reception == AttrOutcome::Applies {
             self.length.set(attr.size);
             self.unapplied_attributes = Some(Unapplied::new(thread, attr.size, now));
         }

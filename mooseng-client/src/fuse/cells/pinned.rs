@@ -10,7 +10,7 @@ use mooseng_types::{AclKind, Attributes, CellId, FsError, InodeFlags};
 
 use super::junctions::JUNCTION_TTL;
 use crate::Result;
-use crate::fuse::caches::state::Reception;
+use crate::fuse::caches::state::AttrOutcome;
 use crate::fuse::convert::is_cell_root;
 use crate::fuse::convert::reply_handle;
 use crate::fuse::convert::statx_attr;
@@ -149,7 +149,7 @@ impl Router {
         let now = self.namespace.clock().monotonic();
         self.kernel.state(attr.inode).record_reply(
             attr,
-            Reception::MayDiscard,
+            AttrOutcome::MayDiscard,
             0,
             now,
             now + self.kernel.timeout,

@@ -14,7 +14,7 @@ use crate::Result;
 use crate::common::interrupt;
 use crate::fuse::FuseFs;
 use crate::fuse::caches::Kernel;
-use crate::fuse::caches::state::{ObjectState, Reception};
+use crate::fuse::caches::state::{AttrOutcome, ObjectState};
 use crate::fuse::cells::pinned::reply_cell_root;
 use crate::fuse::convert::{file_attr, file_name, statx_attr};
 use crate::fuse::serving::caller::{self, Ids};
@@ -34,10 +34,10 @@ impl FuseFs {
         if attr.kind == FileKind::File {
             self.kernel.state(attr.inode).note_cached();
         }
-        self.record_reply(attr, Reception::MayDiscard, 0)
+        self.record_reply(attr, AttrOutcome::MayDiscard, 0)
     }
 
-    fn record_reply(&self, attr: &Attributes, reception: Reception, thread: u32) -> fuser::FileAttr {
+    fn record_reply(&self, attr: &Attributes, reception: AttrOutcome, thread: u32) -> fuser::FileAttr {
         self.note_shrinking(attr);
         self.coherence().prepare_length(attr, reception);
         self.record_prepared_attr(attr, reception, thread)
@@ -61,13 +61,18 @@ impl FuseFs {
             if let Some(latest) = self.client.inodes.loaded_attr(attr.inode) {
                 attr.size = attr.size.max(latest.size);
             }
-            self.coherence().prepare_length(&attr, Reception::Applies);
+            self.coherence().prepare_length(&attr, AttrOutcome::Applies);
         }
-        let converted = self.record_prepared_attr(&attr, Reception::Applies, thread);
+        let converted = self.record_prepared_attr(&attr, AttrOutcome::Applies, thread);
         reply.attr(&self.cache_policy().timeouts(&attr, None, Duration::MAX).attributes, &converted);
     }
 
-    fn record_prepared_attr(&self, attr: &Attributes, reception: Reception, thread: u32) -> fuser::FileAttr {
+    fn record_prepared_attr(
+        &self,
+        attr: &Attributes,
+        reception: AttrOutcome,
+        thread: u32,
+    ) -> fuser::FileAttr {
         let now = self.now();
         let until = now + self.kernel.timeout;
         self.kernel.update(attr.inode, |state| state.record_reply(attr, reception, thread, now, until));
@@ -150,9 +155,9 @@ impl FuseFs {
         call.finish(self.stat_with_original(inode, ids.thread), |reply, (attr, ttl, original)| {
             // A permission check sends the same request as `stat`, without a handle.
             let reception = if handle.is_some() || keeps_rights(&self.kernel, &attr, ids.uid) {
-                Reception::NeedsLength
+                AttrOutcome::NeedsLength
             } else {
-                Reception::MayDiscard
+                AttrOutcome::MayDiscard
             };
             reply.attr(&ttl, &Original::apply(original, self.record_reply(&attr, reception, ids.thread)));
         });
@@ -161,7 +166,7 @@ impl FuseFs {
     /// Like `getattr`, with the birth time, which the kernel then keeps for as long as it knows the object.
     pub(crate) fn statx(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyStatx>) {
         call.finish(self.stat_with_original(inode, thread), |reply, (attr, ttl, original)| {
-            let converted = self.record_reply(&attr, Reception::NeedsLength, thread);
+            let converted = self.record_reply(&attr, AttrOutcome::NeedsLength, thread);
             reply.statx(&ttl, &statx_attr(Original::apply(original, converted)));
         });
     }

@@ -15,7 +15,7 @@ use super::handles::Handles;
 use crate::fuse::FuseFs;
 use crate::fuse::caches::Kernel;
 use crate::fuse::caches::coherence::Coherence;
-use crate::fuse::caches::state::Reception;
+use crate::fuse::caches::state::AttrOutcome;
 use crate::fuse::serving::caller::Ids;
 use crate::library::operations::inode::OpenFile;
 use crate::library::posix::{Allocation, CellFs};
@@ -149,7 +149,7 @@ impl SparseFiles<'_> {
             // After the reply the kernel zeroes its last page from its own length on, where another client may have appended.
             self.client.attrs.revalidate(&file.inode);
             if let Some(attr) = self.client.inodes.loaded_attr(file.inode()) {
-                self.coherence.prepare_length(&attr, Reception::Applies);
+                self.coherence.prepare_length(&attr, AttrOutcome::Applies);
             }
         }
         self.kernel.state(file.inode()).begin_write(end);

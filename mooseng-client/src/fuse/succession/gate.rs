@@ -23,11 +23,11 @@ pub(crate) struct Gate {
 }
 
 /// A request that has passed, until it is answered.
-pub(crate) struct Passing<'a>(&'a Gate, usize);
+pub(crate) struct AdmittedRequest<'a>(&'a Gate, usize);
 
 impl Gate {
     /// Waits while the gate is closed. A request that can simply be repeated needs no gate.
-    pub(crate) fn pass(&self, kind: &Kind) -> Result<Option<Passing<'_>>> {
+    pub(crate) fn pass(&self, kind: &Kind) -> Result<Option<AdmittedRequest<'_>>> {
         let lane = match kind {
             // A sync consumes errors.
             Kind::Change | Kind::Sync => 0,
@@ -40,7 +40,7 @@ impl Gate {
             self.changed.wait_for(&mut lanes, POLL_INTERVAL);
         }
         lanes[lane].passing += 1;
-        Ok(Some(Passing(self, lane)))
+        Ok(Some(AdmittedRequest(self, lane)))
     }
 
     /// Closes the lanes in turn. Returns whether the requests that had passed each have ended within `limit`.
@@ -65,7 +65,7 @@ impl Gate {
     }
 }
 
-impl Drop for Passing<'_> {
+impl Drop for AdmittedRequest<'_> {
     fn drop(&mut self) {
         let lane = &mut self.0.lanes.lock()[self.1];
         lane.passing -= 1;

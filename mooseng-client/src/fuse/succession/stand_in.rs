@@ -30,7 +30,7 @@ pub(super) const FUSE_BATCH_FORGET: u32 = 42;
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 /// Serves a mount that has no namespace yet.
-pub(crate) struct StandIn<'a> {
+pub(crate) struct InterimServer<'a> {
     device: BorrowedFd<'a>,
     root: Root,
     ledger: &'a Ledger,
@@ -92,7 +92,7 @@ pub(crate) fn fail_requests_while(device: BorrowedFd<'_>, goes_on: impl FnMut() 
     Ok(())
 }
 
-impl<'a> StandIn<'a> {
+impl<'a> InterimServer<'a> {
     pub(crate) fn new(device: BorrowedFd<'a>, root: Root, ledger: &'a Ledger) -> io::Result<Self> {
         // The predecessor may have died in `refuse_during`.
         ioctl_fionbio(device, false)?;

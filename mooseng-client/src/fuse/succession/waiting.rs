@@ -43,7 +43,7 @@ struct Requests {
 }
 
 /// Serves a mount that has never had a namespace.
-pub(crate) struct WaitingRoom<'a> {
+pub(crate) struct StartupServer<'a> {
     device: BorrowedFd<'a>,
     buffer: Vec<u8>,
     requests: Requests,
@@ -52,7 +52,7 @@ pub(crate) struct WaitingRoom<'a> {
     next_check: Duration,
 }
 
-impl<'a> WaitingRoom<'a> {
+impl<'a> StartupServer<'a> {
     pub(crate) fn new(device: BorrowedFd<'a>, options: &ClientOptions) -> io::Result<Self> {
         // The request that `poll` announces is withdrawn if its caller is killed.
         ioctl_fionbio(device, true)?;

@@ -33,7 +33,7 @@ pub(crate) enum Verdict {
 }
 
 #[derive(Debug)]
-struct Rival {
+struct DuplicateServer {
     claim: Claim,
     conn: ConnId,
     since: Duration,
@@ -45,7 +45,7 @@ struct Rival {
 pub(in crate::registry) struct Claims {
     /// That of the process on the server's current connection, if it is known.
     instance: Option<u64>,
-    rivals: Vec<Rival>,
+    rivals: Vec<DuplicateServer>,
 }
 
 impl Claims {
@@ -75,7 +75,7 @@ impl KnownServer {
         let since = earlier.map_or(now, |rival| rival.since);
         let refused_at = (self.heard >= Some(since + BOTH_RUN_FOR)).then_some(now);
         rivals.drain(..rivals.len().saturating_sub(RIVALS_MAX - 1));
-        rivals.push(Rival { claim, conn, since, refused_at });
+        rivals.push(DuplicateServer { claim, conn, since, refused_at });
         if refused_at.is_some() { Verdict::Cloned } else { Verdict::Undecided }
     }
 
@@ -86,7 +86,8 @@ impl KnownServer {
 
     /// Returns the addresses of the clones that were refused recently.
     pub(crate) fn refused_clones(&self, now: Duration) -> impl Iterator<Item = &str> {
-        let is_recent = move |rival: &&Rival| rival.refused_at.is_some_and(|at| now < at + REPORTED_FOR);
+        let is_recent =
+            move |rival: &&DuplicateServer| rival.refused_at.is_some_and(|at| now < at + REPORTED_FOR);
         let addresses = self.claims.rivals.iter().filter(is_recent).map(|rival| rival.claim.address.as_str());
         BTreeSet::from_iter(addresses).into_iter()
     }

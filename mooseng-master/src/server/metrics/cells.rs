@@ -5,7 +5,6 @@ use mooseng_types::CellId;
 use mooseng_types::metrics::Samples;
 
 mooseng_types::define_metrics! {
-    METRICS:
     INFO = Gauge "mooseng_cell_info" [cell, path, region] "Always 1.";
     HAS_LEADER = Gauge "mooseng_cell_has_leader" [cell] "1 if the cell's leader has reported to this master within 3 s.";
     IS_LEADER = Gauge "mooseng_cell_is_leader" [cell] "1 if this master leads the cell.";
@@ -88,16 +87,5 @@ fn export_member(member: health::Member<'_>, id: &str, leads: bool, samples: &mu
             samples.set(&PEER_BACKLOG, &labels, status.bytes_to_do);
             samples.set(&PEER_FETCHED, &labels, status.fetched_bytes);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use mooseng_types::metrics::{manual_table, table_under};
-
-    #[test]
-    fn manual_lists_exactly_these_metrics() {
-        let manual = include_str!("../../../testdata/metrics.md");
-        assert_eq!(table_under(manual, "### Cell metrics"), manual_table(super::METRICS));
     }
 }

@@ -10,7 +10,6 @@ use super::decode;
 use crate::service::Report;
 
 mooseng_types::define_metrics! {
-    METRICS:
     HEALTH = Gauge "mooseng_health_conditions" [id, severity] "The findings of `mooseng health` with this [id](health.md#conditions) and the severity `warning` or `error`. `NO_LEADER` is absent; use `mooseng_raft_is_leader`.";
     CAPACITY = Gauge "mooseng_cluster_capacity_bytes" [] "The raw capacity of the chunkservers that are up. A shared disk counts once.";
     FREE = Gauge "mooseng_cluster_free_bytes" [] "Their free space, excluding the reserve.";
@@ -161,16 +160,5 @@ fn export_regions(regions: &pb::RegionsReply, samples: &mut Samples) {
         if let Some(skew_us) = link.clock_skew_us {
             samples.set(&LINK_SKEW, &labels, skew_us as f64 / 1e6);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use mooseng_types::metrics::{manual_table, table_under};
-
-    #[test]
-    fn manual_lists_exactly_these_metrics() {
-        let manual = include_str!("../../../testdata/metrics.md");
-        assert_eq!(table_under(manual, "### Cluster metrics"), manual_table(super::METRICS));
     }
 }

@@ -67,7 +67,7 @@ pub(in crate::service) struct Observation<'a> {
 
 /// One master's evidence about one cell.
 #[derive(Debug)]
-pub(in crate::service) struct Judge {
+pub(in crate::service) struct FitnessCheck {
     cell: CellId,
     /// A client that the leader serves sends a keep-alive within this time.
     keep_alive_within: Duration,
@@ -84,7 +84,7 @@ pub(in crate::service) struct Judge {
     pub(in crate::service) loses_entries: bool,
 }
 
-impl Judge {
+impl FitnessCheck {
     pub(in crate::service) fn new(cell: CellId, session_timeout: Duration, now: Duration) -> Self {
         Self {
             cell,

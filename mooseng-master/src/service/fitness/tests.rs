@@ -26,7 +26,7 @@ fn host(number: u64) -> IpAddr {
 }
 
 struct Site {
-    judge: Judge,
+    judge: FitnessCheck,
     reports: Reports,
     now: Duration,
     /// The report that each master sends every second.
@@ -43,7 +43,7 @@ impl Site {
         let cell = CellFitness { term: 1, awaits_entries: true, ..Default::default() };
         let report = FitnessReport { chunkservers: 3, cells: vec![cell], ..Default::default() };
         Self {
-            judge: Judge::new(CellId::ROOT, 10 * SECOND, Duration::ZERO),
+            judge: FitnessCheck::new(CellId::ROOT, 10 * SECOND, Duration::ZERO),
             reports: Reports::default(),
             now: Duration::ZERO,
             sent: (1..=3).map(|number| (number, report.clone())).collect(),

@@ -31,7 +31,7 @@ pub(in crate::service) trait Change: Rpc {
     /// Its session and number.
     fn meta(&self) -> Option<pb::RequestMeta>;
 
-    /// For a client of an export: masks every inode number in it, and withdraws wishes that the export cannot grant.
+    /// For a client of an export: masks every inode number in it, and withdraws the options that the export cannot grant.
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError>;
 
     /// Returns its command, and the context from which the reply is built.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mooseng_protocol::paths::{
-    Advice, Board, Diagnosis, Exchange, NameTable, Path, PathTable, Reporter, diagnose,
+    Advice, Diagnosis, Exchange, NameTable, Path, PathTable, ReportTable, Reporter, diagnose,
 };
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
@@ -73,7 +73,7 @@ impl Node {
         self.connections.get(&server).map(|connection| &connection.path)
     }
 
-    pub(super) fn step(&mut self, network: &Network, board: &mut Board, now: Duration) {
+    pub(super) fn step(&mut self, network: &Network, report_table: &mut ReportTable, now: Duration) {
         self.look_up(network, now);
         for server in 0..SERVERS {
             if server != self.number {
@@ -85,7 +85,7 @@ impl Node {
             let role = if self.number < SERVERS { Role::Chunkserver } else { Role::Client };
             let from =
                 Reporter { role, name: Self::name(self.number), address: Some(network.ip(self.number)) };
-            self.exchange.receive(&mut self.table, board.exchange(from, request, now).ok(), now);
+            self.exchange.receive(&mut self.table, report_table.exchange(from, request, now).ok(), now);
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mooseng_types::{Attributes, InodeFlags};
 
-use super::Reception;
+use super::AttrOutcome;
 use crate::library::posix::STICKY;
 
 /// What a permission check uses.
@@ -57,12 +57,12 @@ impl Sent {
         Self { last: None, until, access_change: AccessChange::None, is_distrusted: true }
     }
 
-    pub(super) fn record(&mut self, attr: &Attributes, reception: Reception, until: Duration) {
+    pub(super) fn record(&mut self, attr: &Attributes, reception: AttrOutcome, until: Duration) {
         self.access_change = match (reception, self.former_access(attr)) {
-            (Reception::Applies, _) => AccessChange::None,
+            (AttrOutcome::Applies, _) => AccessChange::None,
             (_, None) => self.access_change,
-            (Reception::NeedsLength, Some(before)) => AccessChange::Unsent { before },
-            (Reception::MayDiscard, Some(_)) => AccessChange::Sent,
+            (AttrOutcome::NeedsLength, Some(before)) => AccessChange::Unsent { before },
+            (AttrOutcome::MayDiscard, Some(_)) => AccessChange::Sent,
         };
         self.last = Some(Summary {
             content_version: attr.content_version,

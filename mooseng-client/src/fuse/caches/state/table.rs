@@ -91,14 +91,14 @@ mod tests {
     use mooseng_types::{Attributes, FileKind};
 
     use super::*;
-    use crate::fuse::caches::state::Reception;
+    use crate::fuse::caches::state::AttrOutcome;
     use crate::pure::file::Pages;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     fn send(table: &mut Table, number: u64, now: Duration) -> Attributes {
         let attr = Attributes::new(InodeId::from_raw(number), FileKind::File);
-        table.state(attr.inode, now).record_reply(&attr, Reception::MayDiscard, 0, now, now + SECOND);
+        table.state(attr.inode, now).record_reply(&attr, AttrOutcome::MayDiscard, 0, now, now + SECOND);
         attr
     }
 

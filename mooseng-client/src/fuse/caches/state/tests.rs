@@ -18,12 +18,12 @@ fn attr(content_version: u64, size: u64) -> Attributes {
 /// An open file whose attributes the kernel has got at one second, for one second.
 fn open_file(size: u64) -> ObjectState {
     let mut state = Table::default().state(InodeId::from_raw(7), SECOND).clone();
-    send(&mut state, &attr(1, size), Reception::MayDiscard);
+    send(&mut state, &attr(1, size), AttrOutcome::MayDiscard);
     state.add_handle();
     state
 }
 
-fn send(state: &mut ObjectState, attr: &Attributes, reception: Reception) {
+fn send(state: &mut ObjectState, attr: &Attributes, reception: AttrOutcome) {
     state.record_reply(attr, reception, 5, SECOND, 2 * SECOND);
 }
 
@@ -37,7 +37,7 @@ fn open_refreshes_while_another_clients_change_is_recent() {
     let mut state = open_file(0);
     assert!(!state.open(&attr(1, 0), Pages::Unknown, false, SECOND).needs_refresh);
     assert!(state.open(&attr(2, 9), Pages::Unknown, false, SECOND).needs_refresh);
-    send(&mut state, &attr(2, 9), Reception::MayDiscard);
+    send(&mut state, &attr(2, 9), AttrOutcome::MayDiscard);
     assert!(
         state.open(&attr(2, 9), Pages::Right, false, 2 * SECOND).needs_refresh,
         "the reply may be discarded"
@@ -61,7 +61,7 @@ fn open_after_a_local_write_only_invalidates_the_attributes() {
 fn shrunk_file_may_be_longer_until_an_undisturbed_open() {
     let mut state = open_file(9);
     state.note_change(SECOND);
-    send(&mut state, &attr(2, 5), Reception::MayDiscard);
+    send(&mut state, &attr(2, 5), AttrOutcome::MayDiscard);
     state.open(&attr(2, 5), Pages::Right, false, SECOND);
     assert!(state.length.may_exceed(5));
     state.open(&attr(2, 5), Pages::Right, false, 3 * SECOND);
@@ -73,21 +73,21 @@ fn new_mode_goes_before_a_raise_unless_the_caller_needs_the_length() {
     let mut state = open_file(4);
     let mut private = attr(2, 20);
     private.mode ^= 0o4;
-    assert_eq!(state.plan_reply(&private, Reception::NeedsLength, SECOND), Some(4));
-    send(&mut state, &private, Reception::NeedsLength);
+    assert_eq!(state.plan_reply(&private, AttrOutcome::NeedsLength, SECOND), Some(4));
+    send(&mut state, &private, AttrOutcome::NeedsLength);
     assert_eq!(
-        state.plan_reply(&private, Reception::MayDiscard, SECOND),
+        state.plan_reply(&private, AttrOutcome::MayDiscard, SECOND),
         None,
         "the raise has voided the mode"
     );
-    send(&mut state, &private, Reception::MayDiscard);
-    assert_eq!(state.plan_reply(&private, Reception::MayDiscard, SECOND), Some(4));
+    send(&mut state, &private, AttrOutcome::MayDiscard);
+    assert_eq!(state.plan_reply(&private, AttrOutcome::MayDiscard, SECOND), Some(4));
     state.note_request(6);
     assert_eq!(state.raise_waits_until(20), Some(SECOND + APPLY_TIME));
     state.note_request(5);
     assert_eq!(state.raise_waits_until(20), None);
     assert!(state.sent.may_have_old_access());
-    send(&mut state, &private, Reception::Applies);
+    send(&mut state, &private, AttrOutcome::Applies);
     assert!(!state.sent.may_have_old_access());
 }
 
@@ -105,7 +105,7 @@ fn refused_range_is_answered_in_folios_of_any_size() {
 fn single_page_is_not_refused_after_a_local_truncation() {
     let mut state = open_file(99 * PAGE);
     state.note_cached_write(0..10, PAGE);
-    send(&mut state, &attr(2, 10), Reception::Applies);
+    send(&mut state, &attr(2, 10), AttrOutcome::Applies);
     assert_eq!(state.read(&read(PAGE..2 * PAGE, 10), 10, SECOND), ReadReply::Data);
 }
 

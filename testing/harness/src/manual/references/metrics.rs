@@ -51,7 +51,7 @@ fn table(source: &str) -> Result<Option<String>> {
     }
     let mut table = String::from("| metric | type | labels | meaning |\n|---|---|---|---|\n");
     for line in lines.take_while(|line| *line != "}").map(str::trim) {
-        if !line.is_empty() && !line.starts_with("//") && !line.ends_with(':') {
+        if !line.is_empty() && !line.starts_with("//") {
             let row = row(line).with_context(|| format!("write each metric on one line: {line}"))?;
             table.push_str(&row);
         }

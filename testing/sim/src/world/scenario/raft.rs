@@ -21,7 +21,7 @@ pub(super) const ALL: &[Scenario] = &[
 /// Half the interval of heartbeats.
 const PULSE_MS: u64 = 25;
 
-/// Blocks the event loops of these masters, while their pacemakers send the last published pulses.
+/// Blocks the event loops of these masters, while their heartbeat threads send the last published pulses.
 fn block(driver: &mut Driver<'_>, ids: &[u64], ms: u64, bug: fn(&mut Message)) {
     let running = |id: &u64| Some((*id, driver.world.masters.get(id)?.running.as_ref()?.core.pulses()));
     let published: Vec<_> = ids.iter().filter_map(running).collect();

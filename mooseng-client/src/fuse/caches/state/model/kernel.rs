@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::cache::{FOLIO, FOLIOS, Folio, bytes_of, index_of, indexes};
 use super::world::{KernelStep, MountStep, Request, Step, Thread, World};
 use super::{Fault, WRITTEN};
-use crate::fuse::caches::state::{Notice, ReadReply, Reception};
+use crate::fuse::caches::state::{AttrOutcome, Notice, ReadReply};
 
 fn drops(folios: Range<usize>) -> impl Iterator<Item = Step> {
     folios.map(|index| Step::Kernel(KernelStep::Drop(index)))
@@ -82,7 +82,7 @@ impl World {
         self.cache.has_valid_attributes = false;
     }
 
-    fn revalidate(&self, thread: &mut Thread, reception: Reception) {
+    fn revalidate(&self, thread: &mut Thread, reception: AttrOutcome) {
         thread.size = self.cache.length;
         if self.cache.has_valid_attributes {
             return;
@@ -97,8 +97,8 @@ impl World {
         );
     }
 
-    fn apply_attributes(&mut self, thread: &mut Thread, reception: Reception) {
-        let is_applied = reception == Reception::Applies || !thread.is_void;
+    fn apply_attributes(&mut self, thread: &mut Thread, reception: AttrOutcome) {
+        let is_applied = reception == AttrOutcome::Applies || !thread.is_void;
         if is_applied {
             self.void_requests();
             self.cache.has_valid_attributes = thread.is_leased && !thread.is_void;

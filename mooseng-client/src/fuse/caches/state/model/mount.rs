@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::cache::bytes_of;
 use super::world::{KernelStep, MountStep, NOW, Request, Step, Thread, World};
 use super::{Rule, WRITTEN};
-use crate::fuse::caches::state::{Notice, PageRead, ReadReply, Reception};
+use crate::fuse::caches::state::{AttrOutcome, Notice, PageRead, ReadReply};
 use crate::pure::file::Pages;
 
 fn notify(notice: Notice) -> Step {
@@ -94,14 +94,14 @@ impl World {
         if self.has_request(|request| request == Request::Unapplied) { None } else { Some(()) }
     }
 
-    fn plan(&mut self, thread: &mut Thread, reception: Reception) {
-        if reception != Reception::Applies {
+    fn plan(&mut self, thread: &mut Thread, reception: AttrOutcome) {
+        if reception != AttrOutcome::Applies {
             self.state.note_request(thread.id);
         }
         self.state.length.note_size(thread.size);
         let Some(old_end) = self.state.plan_reply(&thread.attributes(), reception, NOW) else { return };
         if self.follows(Rule::RaiseBeforeReply) {
-            let wait = (reception != Reception::Applies).then_some(Step::Mount(MountStep::AwaitRaise));
+            let wait = (reception != AttrOutcome::Applies).then_some(Step::Mount(MountStep::AwaitRaise));
             let drop = notify(Notice::Pages(old_end..thread.size));
             thread.then(wait.into_iter().chain([drop, Step::Mount(MountStep::BeginRaise)]));
         }

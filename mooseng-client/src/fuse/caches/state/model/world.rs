@@ -9,7 +9,7 @@ use mooseng_types::{Attributes, FileKind, InodeId};
 use super::cache::{Bytes, Cache, FOLIOS, Folio};
 use super::{Call, Fault, Pace, Rule};
 use crate::fuse::caches::state::table::Table;
-use crate::fuse::caches::state::{FullDrop, Notice, ObjectState, ReadReply, Reception};
+use crate::fuse::caches::state::{AttrOutcome, FullDrop, Notice, ObjectState, ReadReply};
 
 /// Time stands still, so every change counts as recent.
 pub(super) const NOW: Duration = Duration::from_secs(10);
@@ -27,8 +27,8 @@ pub(super) enum Step {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum KernelStep {
     /// Asks for the attributes unless they are valid.
-    Revalidate(Reception),
-    ApplyAttributes(Reception),
+    Revalidate(AttrOutcome),
+    ApplyAttributes(AttrOutcome),
     Pad(u64),
     Drop(usize),
     Notify(Notice),
@@ -49,12 +49,12 @@ pub(super) enum KernelStep {
 pub(super) enum MountStep {
     Fetch,
     BeginSetattr,
-    Plan(Reception),
+    Plan(AttrOutcome),
     AwaitRaise,
     BeginRaise,
     Raised(u64),
     AwaitRaises,
-    Record(Reception),
+    Record(AttrOutcome),
     Open,
     ChooseCaching,
     ReceiveRead(Range<usize>),
@@ -140,7 +140,7 @@ impl World {
     pub(super) fn new(size: u64, page_size: u64, pace: Pace, omitted: Option<Rule>) -> Self {
         let attr = Thread { size, ..Thread::default() }.attributes();
         let mut state = Table::default().state(FILE, Duration::ZERO).clone();
-        state.record_reply(&attr, Reception::MayDiscard, 0, Duration::ZERO, Duration::ZERO);
+        state.record_reply(&attr, AttrOutcome::MayDiscard, 0, Duration::ZERO, Duration::ZERO);
         state.add_handle();
         Self {
             content: vec![1; size as usize],
@@ -220,18 +220,18 @@ impl World {
         match call {
             Call::Read(range) => self.begin_read(thread, range, Fault::WrongBytes),
             Call::ReadAgain(range) => self.begin_read(thread, range, Fault::StaysWrong),
-            Call::Stat => thread.then([Kernel(Revalidate(Reception::MayDiscard)), Kernel(CheckLength)]),
+            Call::Stat => thread.then([Kernel(Revalidate(AttrOutcome::MayDiscard)), Kernel(CheckLength)]),
             Call::Open => thread.then([
-                Kernel(Revalidate(Reception::MayDiscard)),
+                Kernel(Revalidate(AttrOutcome::MayDiscard)),
                 Mount(MountStep::Fetch),
                 Mount(MountStep::Open),
             ]),
             Call::Touch => thread.then([
                 Mount(MountStep::BeginSetattr),
                 Mount(MountStep::Fetch),
-                Mount(MountStep::Plan(Reception::Applies)),
-                Mount(MountStep::Record(Reception::Applies)),
-                Kernel(ApplyAttributes(Reception::Applies)),
+                Mount(MountStep::Plan(AttrOutcome::Applies)),
+                Mount(MountStep::Record(AttrOutcome::Applies)),
+                Kernel(ApplyAttributes(AttrOutcome::Applies)),
             ]),
             Call::Truncate(size) => {
                 self.begin_change();
@@ -240,8 +240,8 @@ impl World {
                     Mount(MountStep::BeginSetattr),
                     Mount(MountStep::AwaitRaises),
                     Mount(MountStep::Fetch),
-                    Mount(MountStep::Record(Reception::Applies)),
-                    Kernel(ApplyAttributes(Reception::Applies)),
+                    Mount(MountStep::Record(AttrOutcome::Applies)),
+                    Kernel(ApplyAttributes(AttrOutcome::Applies)),
                     Mount(MountStep::Acknowledge),
                 ]);
             }
@@ -263,7 +263,7 @@ impl World {
             thread.read = Self::slice(&self.content, &range);
         } else {
             if range.end > self.cache.length {
-                steps.push(KernelStep::Revalidate(Reception::NeedsLength));
+                steps.push(KernelStep::Revalidate(AttrOutcome::NeedsLength));
             }
             steps.push(KernelStep::Take(range.clone()));
         }

@@ -20,15 +20,15 @@ fn announcement() -> ExchangePathsRequest {
 
 /// Returns whether a client's problem from second 100 to 110 is reported, if the server is heard at these times.
 fn is_reported(heard: &[u64]) -> bool {
-    let mut board = Board::default();
+    let mut report_table = ReportTable::default();
     for second in heard {
-        board.record(from(Role::Chunkserver), announcement(), seconds(*second)).unwrap();
+        report_table.record(from(Role::Chunkserver), announcement(), seconds(*second)).unwrap();
     }
     let problem = PathProblem { server: SERVER.into(), began_ms: 10_000, ..Default::default() };
     let request = ExchangePathsRequest { problems: vec![problem], ..Default::default() };
-    board.record(from(Role::Client), request, seconds(110)).unwrap();
-    assert_eq!(board.reports(seconds(116)), [], "the client has gone");
-    !board.reports(seconds(110)).is_empty()
+    report_table.record(from(Role::Client), request, seconds(110)).unwrap();
+    assert_eq!(report_table.reports(seconds(116)), [], "the client has gone");
+    !report_table.reports(seconds(110)).is_empty()
 }
 
 #[test]
@@ -40,21 +40,21 @@ fn path_is_blamed_only_while_its_server_is_up() {
 
 #[test]
 fn reply_has_only_news_and_the_address_behind_a_name() {
-    let mut board = Board::default();
-    let first = board.exchange(from(Role::Chunkserver), announcement(), seconds(1)).unwrap();
+    let mut report_table = ReportTable::default();
+    let first = report_table.exchange(from(Role::Chunkserver), announcement(), seconds(1)).unwrap();
     assert_eq!(first.servers[0].seen_at, "10.0.0.7:9422");
     let again = ExchangePathsRequest { known_version: first.version, ..announcement() };
-    assert_eq!(board.exchange(from(Role::Chunkserver), again, seconds(3)).unwrap().servers, []);
+    assert_eq!(report_table.exchange(from(Role::Chunkserver), again, seconds(3)).unwrap().servers, []);
 }
 
 #[test]
 fn client_cannot_announce_a_server_or_flood_the_board() {
-    let mut board = Board::default();
-    assert!(board.record(from(Role::Client), announcement(), seconds(1)).is_err());
+    let mut report_table = ReportTable::default();
+    assert!(report_table.record(from(Role::Client), announcement(), seconds(1)).is_err());
     let flood = ExchangePathsRequest {
         problems: vec![PathProblem::default(); PROBLEMS_MAX + 1],
         ..Default::default()
     };
-    assert!(board.record(from(Role::Client), flood, seconds(1)).is_err());
-    assert_eq!(board.servers_since(0, seconds(1)).servers, []);
+    assert!(report_table.record(from(Role::Client), flood, seconds(1)).is_err());
+    assert_eq!(report_table.servers_since(0, seconds(1)).servers, []);
 }

@@ -22,7 +22,7 @@ use crate::wire;
 const BLOCKED_MAX: Duration = Duration::from_secs(5);
 
 /// A handle to the thread, and to the links that it shares with the loop. Dropping it stops the thread.
-pub(super) struct Pacemaker {
+pub(super) struct HeartbeatThread {
     shared: Arc<Shared>,
     _stop: SyncSender<()>,
 }
@@ -52,7 +52,7 @@ impl Published {
     }
 }
 
-impl Pacemaker {
+impl HeartbeatThread {
     pub(super) fn start(
         threads: &Threads,
         clock: Arc<dyn Clock>,

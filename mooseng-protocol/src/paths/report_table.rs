@@ -43,7 +43,7 @@ struct ListedServer {
 
 /// Soft state, which every master rebuilds from the exchanges within seconds.
 #[derive(Debug, Default)]
-pub struct Board {
+pub struct ReportTable {
     version: u64,
     /// By first address.
     servers: BTreeMap<String, ListedServer>,
@@ -51,7 +51,7 @@ pub struct Board {
     reports: BTreeMap<Reporter, (Vec<PathProblem>, Duration)>,
 }
 
-impl Board {
+impl ReportTable {
     /// Records a request, and returns its reply.
     pub fn exchange(
         &mut self,
