@@ -107,7 +107,7 @@ impl MetaState {
         if self.tables.format_version >= FormatVersion::REGIONS {
             self.tables.clock.observe(entry.stamp);
         }
-        // The masters compare this digest, so that one whose rows differ is found before it serves them.
+        // The masters compare this digest, so that one whose rows differ is found and stops.
         self.tables.rows.digest.entry(index, &self.tables.counters);
         response
     }

@@ -1,4 +1,4 @@
-//! PendingHistory the changes of the running entry. Names are noted where directory entries are written, so no command can miss
+//! Collects the changes of the running entry. Names are noted where directory entries are written, so no command can miss
 //! them.
 
 use mooseng_types::{FileKind, FileName, InodeId, TimeNs};

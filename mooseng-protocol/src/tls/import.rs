@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::{ClusterId, TimeNs};
-use x509_cert::ext::pkix::{BasicConstraints, KeyUsage};
+use x509_cert::ext::pkix::KeyUsage;
 
 use super::authority::{Authority, CERTIFICATE_BYTES_MAX};
 use super::error::{PkiError, invalid};
@@ -70,7 +70,7 @@ fn check(der: &[u8], now: TimeNs) -> Result<(), PkiError> {
     let certificate = parse(der)?;
 
     let now_s = now.timespec().0;
-    let problem = if !certificate.extension().is_some_and(|constraints: BasicConstraints| constraints.ca) {
+    let problem = if !certificate.is_ca() {
         "is not a CA: it lacks basicConstraints CA:TRUE; give the certificate of an issuing CA".to_owned()
     } else if certificate.extension().is_some_and(|usage: KeyUsage| !usage.key_cert_sign()) {
         "may not sign certificates: its keyUsage lacks keyCertSign".to_owned()

@@ -4,14 +4,15 @@
 //! before 1970 or an extension with a very large number. An operator's CA may have those, and a stored CA must stay
 //! usable, so the fields are decoded one by one.
 
+use std::time::Duration;
+
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::asn1::BmpString;
-use x509_cert::der::oid::db::{rfc3280, rfc4519};
+use x509_cert::der::oid::db::{DB, rfc3280, rfc4519, rfc5280};
 use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
 use x509_cert::der::{self, AnyRef, DateTime, Decode as _, DecodeOwned, Encode as _, Tag, Tagged as _};
 use x509_cert::ext::Extension;
 use x509_cert::name::Name;
-use x509_cert::time::Time;
 
 use super::error::{PkiError, invalid};
 
@@ -57,7 +58,7 @@ fn decode(der: &[u8]) -> Option<Parsed> {
     let mut extensions = Vec::new();
     if let Some(list) = optional.iter().find(|field| field.tag().number().value() == 3) {
         for extension in Vec::<AnyRef<'_>>::from_der(list.value()).ok()? {
-            // The extensions that MooseNG reads can all be decoded.
+            // This skips an extension whose number `x509-cert` cannot represent. MooseNG reads no such extension.
             if let Ok(extension) = extension.decode_as() {
                 extensions.push(extension);
             }
@@ -72,17 +73,46 @@ fn decode(der: &[u8]) -> Option<Parsed> {
     })
 }
 
-/// A time before 1970 becomes 1970.
+/// Reads a `UTCTime` or a `GeneralizedTime`, also in the forms that RFC 5280 forbids: without seconds, with a fraction, or with
+/// an offset from UTC. A time before 1970 becomes 1970.
 fn date(field: AnyRef<'_>) -> Option<DateTime> {
-    let is_before_1970 = match field.tag() {
-        Tag::UtcTime => matches!(field.value(), [b'5' | b'6', ..]),
-        _ => field.value() < &b"1970"[..],
+    let text = str::from_utf8(field.value()).ok()?;
+    let (local, zone) = text.split_at(text.find(['Z', '+', '-']).unwrap_or(text.len()));
+    let whole_seconds = local.split(['.', ',']).next()?;
+    let century = match (field.tag(), whole_seconds.as_bytes()) {
+        (Tag::UtcTime, [b'5'..=b'9', ..]) => "19",
+        (Tag::UtcTime, _) => "20",
+        _ => "",
     };
-    if is_before_1970 {
-        return DateTime::new(1970, 1, 1, 0, 0, 0).ok();
+    // YYYYMMDDhhmmss, with zeros for what is missing at the end.
+    let digits = format!("{:0<14}", [century, whole_seconds].concat());
+    let year: u16 = digits.get(..4)?.parse().ok()?;
+    if year < 1970 {
+        return DateTime::from_unix_duration(Duration::ZERO).ok();
     }
-    let time = Time::from_der(&field.to_der().ok()?).ok()?;
-    Some(time.to_date_time())
+    let number_at = |at| two_digits(&digits, at);
+    let local =
+        DateTime::new(year, number_at(4)?, number_at(6)?, number_at(8)?, number_at(10)?, number_at(12)?)
+            .ok()?;
+
+    let utc = match zone.as_bytes().first() {
+        Some(b'+') => local.unix_duration().saturating_sub(offset(zone)?),
+        Some(b'-') => local.unix_duration() + offset(zone)?,
+        _ => local.unix_duration(),
+    };
+    // An offset can lead past the year 9999.
+    Some(DateTime::from_unix_duration(utc).unwrap_or(local))
+}
+
+/// Reads `+hhmm` or `-hhmm`, without its sign. The minutes are optional.
+fn offset(zone: &str) -> Option<Duration> {
+    let hours = two_digits(zone, 1)?;
+    let minutes = two_digits(zone, 3).unwrap_or(0);
+    Some(Duration::from_hours(hours.into()) + Duration::from_mins(minutes.into()))
+}
+
+fn two_digits(text: &str, at: usize) -> Option<u8> {
+    text.get(at..at + 2)?.parse().ok()
 }
 
 /// Returns the seconds since 1970.
@@ -99,6 +129,15 @@ impl Parsed {
 
     pub(super) fn has_extension(&self, oid: ObjectIdentifier) -> bool {
         self.extensions.iter().any(|extension| extension.extn_id == oid)
+    }
+
+    /// Whether `basicConstraints` has `CA:TRUE`. The path length that may follow can exceed the byte that `x509-cert` has for it.
+    pub(super) fn is_ca(&self) -> bool {
+        let constraints =
+            self.extensions.iter().find(|extension| extension.extn_id == rfc5280::ID_CE_BASIC_CONSTRAINTS);
+        let Some(constraints) = constraints else { return false };
+        let fields = Vec::<AnyRef<'_>>::from_der(constraints.extn_value.as_bytes()).unwrap_or_default();
+        fields.first().is_some_and(|flag| flag.tag() == Tag::Boolean && flag.value() != [0])
     }
 
     pub(super) fn subject_name(&self) -> der::Result<Name> {
@@ -123,11 +162,13 @@ impl Parsed {
 }
 
 fn show(attribute: &AttributeTypeAndValue) -> String {
-    let abbreviation = ABBREVIATIONS.iter().find(|(oid, _)| *oid == attribute.oid);
-    match (abbreviation, text_of(attribute)) {
-        (Some((_, abbreviation)), Some(text)) => format!("{abbreviation}={text}"),
-        (None, Some(text)) => format!("OID({})={text}", attribute.oid),
-        (_, None) => attribute.to_string(),
+    let Some(text) = text_of(attribute) else { return attribute.to_string() };
+    if let Some((_, abbreviation)) = ABBREVIATIONS.iter().find(|(oid, _)| *oid == attribute.oid) {
+        return format!("{abbreviation}={text}");
+    }
+    match DB.find_names_for_oid(attribute.oid).min_by_key(|name| name.len()) {
+        Some(name) => format!("{name}={text}"),
+        None => format!("OID({})={text}", attribute.oid),
     }
 }
 
@@ -136,4 +177,34 @@ fn text_of(attribute: &AttributeTypeAndValue) -> Option<String> {
         return Some(attribute.value.decode_as::<BmpString>().ok()?.to_string());
     }
     String::from_utf8(attribute.value.value().to_vec()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dates_are_read_in_every_form() {
+        let read =
+            |tag, text: &str| date(AnyRef::new(tag, text.as_bytes()).unwrap()).map(|date| date.to_string());
+        for (tag, text, expected) in [
+            (Tag::UtcTime, "370116130016Z", "2037-01-16T13:00:16Z"),
+            (Tag::UtcTime, "9901161300Z", "1999-01-16T13:00:00Z"),
+            (Tag::UtcTime, "370116130016+0130", "2037-01-16T11:30:16Z"),
+            (Tag::UtcTime, "600116130016Z", "1970-01-01T00:00:00Z"),
+            (Tag::GeneralizedTime, "20570116230016.25-0200", "2057-01-17T01:00:16Z"),
+            (Tag::GeneralizedTime, "99991231235959-0100", "9999-12-31T23:59:59Z"),
+        ] {
+            assert_eq!(read(tag, text).as_deref(), Some(expected), "{text}");
+        }
+        for text in ["", "371316130016Z", "37011613001\u{e9}Z", "370116130016+"] {
+            assert_eq!(read(Tag::UtcTime, text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn attributes_without_an_abbreviation_keep_their_names() {
+        let value = der::Any::new(Tag::PrintableString, &b"7"[..]).unwrap();
+        assert_eq!(show(&AttributeTypeAndValue { oid: rfc4519::SERIAL_NUMBER, value }), "serialNumber=7");
+    }
 }

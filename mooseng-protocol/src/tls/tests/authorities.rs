@@ -50,8 +50,13 @@ fn authority_with_fields_that_x509_cert_refuses_imports() {
     let (certificate, key) = operators(&KeyPair::generate().unwrap(), |params| {
         params.not_before = date_time_ymd(1960, 1, 1);
         params.serial_number = Some(vec![0x7f; 32].into());
-        params.custom_extensions =
-            vec![rcgen::CustomExtension::from_oid_content(&[2, 25, u64::MAX], vec![5, 0])];
+        // CA:TRUE with a path length of 300.
+        let constraints = vec![0x30, 7, 1, 1, 0xff, 2, 2, 1, 0x2c];
+        params.is_ca = IsCa::NoCa;
+        params.custom_extensions = vec![
+            rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 19], constraints),
+            rcgen::CustomExtension::from_oid_content(&[2, 25, u64::MAX], vec![5, 0]),
+        ];
     });
     let imported = Authority::import(&certificate, &key, now()).unwrap();
     assert!(<x509_cert::Certificate as x509_cert::der::Decode>::from_der(imported.certificate()).is_err());

@@ -1,6 +1,5 @@
 //! Scenarios for restores. A file that is unchanged since the backup must be whole, whatever background work did.
 
-use mooseng_meta::MetaState;
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, ChunkId};
 
