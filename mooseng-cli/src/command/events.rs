@@ -100,7 +100,7 @@ pub(crate) fn run(target: &Target, args: &EventsArgs) -> anyhow::Result<ExitCode
     Ok(Exit::Done.into())
 }
 
-/// Returns the events after this number, and the number from which to continue.
+/// Returns the events after the number `after`, or with 0 all that are kept, and the number from which to continue.
 fn read(masters: &Masters, mut after: u64, allow_stale: bool) -> anyhow::Result<(Vec<Event>, u64)> {
     let mut events = Vec::new();
     loop {
@@ -115,7 +115,7 @@ fn read(masters: &Masters, mut after: u64, allow_stale: bool) -> anyhow::Result<
         events.extend(page.events.into_iter().map(Event::from));
         match end {
             Some(end) if end < page.last => after = end,
-            // This is below `after` if a forced recovery has shortened the log.
+            // `page.last` is below `after` if a forced recovery has shortened the log.
             _ => return Ok((events, page.last)),
         }
     }
@@ -129,14 +129,15 @@ fn follow(masters: &Masters, args: &EventsArgs, mut last: u64) -> anyhow::Result
         clock.sleep(FOLLOW_EVERY);
         match read(masters, last, false) {
             Ok((mut events, end)) => {
-                // A new event is never too old.
+                // At the time 0 every event has the age 0, so `--since` drops no new event.
                 events.retain(|event| args.selects(event, 0));
                 print(masters, &events, args, admin::LOOKUP_TIMEOUT)?;
                 last = end;
                 is_waiting = false;
             }
             Err(error) if Exit::of(&error) == Exit::NoLeader => {
-                if !std::mem::replace(&mut is_waiting, true) {
+                if !is_waiting {
+                    is_waiting = true;
                     output::note("no leader; waiting for one");
                 }
             }

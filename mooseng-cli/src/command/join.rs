@@ -132,6 +132,7 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
         membership.detours.clone_from(&token.masters);
         membership.detours.retain(|address| grant.masters.iter().all(|master| master.address != *address));
     }
+    // Masters of a release without certificates send no policy. Otherwise only a master stores shared keys.
     if grant.policy.is_none() || roles.has(Role::Master) {
         let key = |bytes: &[u8]| <[u8; 32]>::try_from(bytes).context("the grant lacks a key");
         let cluster_key = roles.needs_cluster_key().then(|| key(&grant.cluster_key)).transpose()?;
@@ -197,7 +198,9 @@ fn renew(token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
         obtain(&setup, token, &JoinOptions { roles, certified, hosts, renews: true })?;
     ensure!(grant.policy.is_some(), "the masters run a release without certificates: upgrade them");
     let files = setup.write_granted(&keys, &grant)?.iter().map(|path| output::json_path(path)).collect();
-    machine.daemon_config(GATEWAY).exists().then(|| setup.renew_gateway(&gateway_key)).transpose()?;
+    if machine.daemon_config(GATEWAY).exists() {
+        setup.renew_gateway(&gateway_key)?;
+    }
     setup.end()?;
     let renewed = Renewed { cluster_id: cluster_id(&grant)?, files };
     if args.node.json {
@@ -235,6 +238,8 @@ fn obtain(setup: &Setup, token: &JoinToken, options: &JoinOptions) -> anyhow::Re
         anyhow::Ok(Granted { gateway_key: grant.gateway_key.to_vec(), grant: grant.into(), keys })
     };
     let is_stale = |error: &anyhow::Error| matches!(error.downcast_ref(), Some(CallError::Denied { reason, .. }) if reason == STALE_KEY);
+    // The machine first offers the key pairs that it has. If the masters deny one as revoked or as having other rights,
+    // it asks again with new ones.
     let granted = match ask(true) {
         Err(error) if is_stale(&error) => setup.forget_key_pairs().and_then(|()| ask(false)),
         granted => granted,
@@ -242,7 +247,8 @@ fn obtain(setup: &Setup, token: &JoinToken, options: &JoinOptions) -> anyhow::Re
     let checked =
         granted.and_then(|granted| setup.check_cluster(&cluster_id(&granted.grant)?).map(|()| granted));
     match checked {
-        // Only a request without a reply may have spent the token for this machine.
+        // A request without a reply, or an interrupted earlier run, may have spent the token, so the pending files must
+        // stay for a repeat. After any other failure they are removed.
         Err(error) if Exit::of(&error) != Exit::NoLeader && !setup.resumes => {
             setup.end()?;
             Err(error)

@@ -80,6 +80,7 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
         bundle.missed(&format!("the state of {}", master.name), "it does not reply");
     }
     let masters: Vec<&str> = replied.iter().map(|master| master.address.as_str()).collect();
+    // The queries get their masters from the environment and have no `--data`, so they must be told its admin key.
     let in_data = match &target.data {
         Some(data) if target.master.is_empty() && target.cert_file.is_none() => Some(data.join(ADMIN_KEY)),
         _ => None,
@@ -125,6 +126,7 @@ impl Probe {
             file.take(OUTPUT_BYTES_MAX).read_to_end(&mut content).map(|_| content)
         };
         let content = read(&self.stdout)?;
+        // With `--json`, a command that fails prints an error report, which has the key `exit_code`.
         let is_error = serde_json::from_slice::<serde_json::Value>(&content)
             .is_ok_and(|record| record.get("exit_code").is_some());
         if is_error || (content.is_empty() && !status.success()) {

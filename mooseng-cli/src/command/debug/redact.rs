@@ -30,17 +30,18 @@ pub(super) fn redact(text: &str) -> String {
     clean + &text[copied..]
 }
 
-/// If the text begins with the announcement of a secret, returns the length of that and of the secret.
+/// If the text begins with a join token, `bearer ` or `NAME =`, returns the offset and the length of the secret.
 fn secret_value(text: &[u8]) -> Option<(usize, usize)> {
-    let after =
+    let end_of =
         |word: &str| text.get(..word.len())?.eq_ignore_ascii_case(word.as_bytes()).then_some(word.len());
     let assignment = || {
-        let name = SECRET_NAMES.into_iter().find_map(after)?;
+        let name = SECRET_NAMES.into_iter().find_map(end_of)?;
         let sign = name + count(&text[name..], |byte| byte == b' ');
         (text.get(sign) == Some(&b'='))
             .then(|| sign + 1 + count(&text[sign + 1..], |byte| b" \"'".contains(&byte)))
     };
-    let start = after(TOKEN_PREFIX).map(|_| 0).or_else(|| after("bearer ")).or_else(assignment)?;
+    // The prefix of a join token is part of the secret, so that secret starts at 0.
+    let start = end_of(TOKEN_PREFIX).map(|_| 0).or_else(|| end_of("bearer ")).or_else(assignment)?;
     Some((start, count(&text[start..], |byte| !byte.is_ascii_whitespace() && !b"\"'\\".contains(&byte))))
 }
 

@@ -87,8 +87,9 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
 pub(super) fn wait(query: impl Fn() -> anyhow::Result<Disk>) -> anyhow::Result<Disk> {
     let clock = SystemClock::default();
     let mut progress = Progress::new("draining", "copies");
-    let mut first = None;
-    let mut unchanged = (0, 0);
+    let mut initial_copies = None;
+    let mut last_copies = 0;
+    let mut polls_without_progress = 0;
     loop {
         let disk = query()?;
         if disk.state != "draining" {
@@ -100,10 +101,11 @@ pub(super) fn wait(query: impl Fn() -> anyhow::Result<Disk>) -> anyhow::Result<D
         if disk.copies == 0 {
             bail!("{} still has containers that are not loaded: see `mooseng health`", disk.disk);
         }
-        let first = *first.get_or_insert(disk.copies);
-        progress.update(first.saturating_sub(disk.copies), Some(first));
-        unchanged = (disk.copies, if unchanged.0 == disk.copies { unchanged.1 + 1 } else { 0 });
-        if unchanged.1 == POLLS_UNTIL_NOTE {
+        let total = *initial_copies.get_or_insert(disk.copies);
+        progress.update(total.saturating_sub(disk.copies), Some(total));
+        polls_without_progress = if disk.copies == last_copies { polls_without_progress + 1 } else { 0 };
+        last_copies = disk.copies;
+        if polls_without_progress == POLLS_UNTIL_NOTE {
             output::note(
                 "the drain makes no progress; it needs a leader and space on other disks: see `mooseng status`",
             );

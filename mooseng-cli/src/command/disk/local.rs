@@ -171,7 +171,8 @@ fn print(args: &HostArgs, changed: &Changed) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// One of the servers in this machine's chunkserver process.
+/// One of the servers in this machine's chunkserver process. Disks with different labels belong to different servers:
+/// the *first* one, and *further* ones at higher ports.
 struct LocalServer {
     config: PathBuf,
     /// 0 for the first server.
@@ -260,6 +261,7 @@ impl LocalServer {
         // Fail now if the configuration cannot be changed.
         self.check_listable(dir, true)?;
         self.hand_over(path)?;
+        // The disk is listed before the server uses it. If the server does not take it, the new entry is removed again.
         let is_new = self.set_listed(dir, true)?;
         let added = self.call(Action::Add, &request);
         let disk = self.find(dir)?;

@@ -37,7 +37,8 @@ pub(crate) fn find(cells: &Cells, path: &[u8], member: Option<CellId>) -> anyhow
     Ok(InodeId::from_raw(found.inode))
 }
 
-/// Whether the export is a subdirectory of a shared directory, which only one member serves.
+/// Whether the export is a subdirectory of a shared directory, which only one member serves. The junction of a shared
+/// directory has no primary, which the map shows as 0.
 pub(super) fn is_in_one_member(cells: &Cells, export: &Export) -> bool {
     export.root != export.cell.root()
         && cells.junction_at(&export.path).is_some_and(|junction| junction.primary == 0)
@@ -65,6 +66,7 @@ pub(crate) enum Lookup {
 
 /// Checks whether an export's directory is at its path.
 pub(crate) fn look_up(cells: &Cells, export: &Export) -> anyhow::Result<Lookup> {
+    // Find the cell that serves the export. If that cell or its junction was removed, the directory is gone.
     let cell = match cells.junction_at(&export.path) {
         _ if export.cell == CellId::ROOT => CellId::ROOT,
         Some(_) if is_in_one_member(cells, export) && cells.info(export.cell).is_some() => export.cell,
@@ -73,6 +75,7 @@ pub(crate) fn look_up(cells: &Cells, export: &Export) -> anyhow::Result<Lookup> 
         }
         _ => return Ok(Lookup::Known(State::Gone)),
     };
+    // The serving cell may not be the export's. A directory has the same inode count in all cells of its junction.
     let root = InodeId::of_cell(cell, export.root.count()).context("invalid inode")?;
     if root == cell.root() {
         return Ok(Lookup::Known(State::InPlace));
@@ -98,6 +101,7 @@ pub(super) fn state(cells: &Cells, export: &Export) -> anyhow::Result<State> {
     let names = admin::call_scan(&masters, &request, "finding the exported directory")?;
     let names = names.objects.first().context("the leader returned no names")?;
     Ok(match names.paths.first() {
+        // An inode without links has been deleted.
         Some(path) if names.links > 0 => State::Moved(masters.full_path(path)),
         Some(_) => State::InTrash,
         None => State::Gone,

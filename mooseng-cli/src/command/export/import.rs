@@ -74,6 +74,7 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
     let cells = Cells::of(&masters)?;
     let existing = list::fetch(&masters)?.0;
     let mut planned = plan::exports(&lines, &mut warnings);
+    // An existing export whose directory cannot be looked up counts as still in place.
     plan::name(&mut planned, &existing, &mut |export| {
         matches!(directory::state(&cells, export), Ok(State::InPlace) | Err(_))
     });
@@ -167,6 +168,7 @@ fn check_directories(
         match directory::find(cells, &entry.export.path, None) {
             Ok(root) => {
                 entry.export.root = root;
+                // This is a dry run, so the export keeps the id that marks it as still to be created.
                 entry.export = Export { id: ExportId::NEW, ..put::send(masters, &entry.export, true)? };
             }
             Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),

@@ -128,11 +128,12 @@ impl<'a> Access<'a> {
         once(&self.files, || source::connect(self.target, &admin::masters(self.target)?))
     }
 
-    /// Returns the map if the command line names the cluster, or if the command has needed it.
+    /// Returns the cell map if the command line names the cluster, or if the command has already needed the map.
     fn known_cells(&self) -> Option<&Cells> {
         if self.is_named() || self.cells.get().is_some() { self.cells().ok() } else { None }
     }
 
+    /// Fails if a path on a mount is in a cell that is known not to answer, where a system call would wait.
     fn refuse_silent(&self, local: &Path) -> anyhow::Result<()> {
         match self.known_cells() {
             Some(cells) => cells.silent_below(local).map(drop),
@@ -198,6 +199,8 @@ impl<'a> Access<'a> {
     pub(crate) fn set_class(&self, object: &Object, name: &str, dry_run: bool) -> anyhow::Result<u32> {
         let request = pb::SetClassRequest { name: name.into(), inodes: vec![object.stat.ino()], dry_run };
         let set = || Ok(self.change(object, &FileRequest::SetClass(name.into()), &request, dry_run)?.changed);
+        // Only the root cell creates a derived class at its first use. If another cell refuses the request, the class
+        // is created in the root cell, and the request is repeated.
         let may_lack_class = !dry_run && InodeId::from_raw(object.stat.ino()).cell() != CellId::ROOT;
         let derive = || self.masters().is_ok_and(|masters| masters.derive_class(name, output::note).is_ok());
         set().or_else(|error| if may_lack_class && derive() { set() } else { Err(error) })
@@ -214,6 +217,8 @@ impl<'a> Access<'a> {
         self.change(file, &FileRequest::Rescue { index: chunk.index, force }, &request, dry_run)
     }
 
+    /// Makes a change. It sends `request` to the leader if the command line names the cluster or the object is on no
+    /// mount, and otherwise passes `relayed` to the mount.
     fn change<R: Rpc>(
         &self,
         object: &Object,
@@ -234,7 +239,8 @@ impl<'a> Access<'a> {
         self.or_as_admin(object, reply, request)
     }
 
-    /// Asks about an object: its mount for `relayed`, and without a mount the leader for `request`.
+    /// Asks about an object. One on a mount gets `relayed` through that mount; for any other, the leader gets
+    /// `request`.
     pub(crate) fn ask<R: Rpc>(
         &self,
         object: &Object,

@@ -17,7 +17,8 @@ pub(super) struct Assignment<'a> {
     access: &'a Access<'a>,
     class: &'a str,
     dry_run: bool,
-    /// Whether the class decides the retention: it has a trash, or its name has a time. `None` until that is known.
+    /// Whether the class decides the retention: it has a trash, or its name includes a retention. `None` until that is
+    /// known.
     sets_retention: Option<bool>,
     pub(super) objects: u64,
     /// Those that had another class.
@@ -76,7 +77,8 @@ impl<'a> Assignment<'a> {
             let mut known = classes.iter().filter_map(|status| status.class.as_ref());
             known.find(|class| class.name == name).map(|class| class.trash_retention_s)
         };
-        // The masters refuse an unknown class under the name that was typed.
+        // A name from `1` to `9` that is not listed yet has no trash. Any other unknown class counts as having one, so
+        // that no name is derived from it, and the masters refuse the name that was typed.
         let lacks_trash =
             retention_s(self.class).map_or(derived::copies(self.class).is_some(), |seconds| seconds == 0);
         self.sets_retention.get_or_insert(!lacks_trash);
@@ -138,6 +140,7 @@ impl<'a> Assignment<'a> {
         Ok((name, changed))
     }
 
+    /// Counts the result for one object: the class that it got, and 1 if that was a change.
     fn take(&mut self, result: Result<(String, u32)>, skipped: &mut Skipped) -> Result<()> {
         match result {
             // The leader refuses the class, whatever the object.

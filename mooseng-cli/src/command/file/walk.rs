@@ -24,7 +24,8 @@ const CONCURRENCY: usize = 8;
 pub(crate) struct Skipped(pub(crate) u64);
 
 impl Skipped {
-    /// Reports and counts the failure of one object, unless it was removed meanwhile. Fails if the others would too.
+    /// Returns the result for one object, or `None` if it failed. The failure is reported and counted, unless the
+    /// object was removed meanwhile. An error that all other objects would get too is returned.
     pub(crate) fn filter<T>(&mut self, result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
         let error = match result {
             Ok(value) => return Ok(Some(value)),
@@ -116,6 +117,7 @@ impl<'a> Tree<'a> {
         Self { source, device: root.stat.device(), silent, pending: vec![root.path.clone()] }
     }
 
+    /// Reads an object, and queues its entries if it is a directory. Returns `None` if it is on another file system.
     fn step(&mut self, path: PathBuf) -> anyhow::Result<Option<Object>> {
         if let Some((_, why)) = self.silent.iter().find(|(junction, _)| *junction == path) {
             bail!("{}: {why}", output::path(&path));

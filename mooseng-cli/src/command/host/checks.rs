@@ -58,6 +58,7 @@ pub(super) fn check(cells: &Cells, host: &Selection) -> anyhow::Result<Vec<Strin
 fn check_whole_processes(masters: &Masters, status: &ClusterStatus, host: &Selection) -> anyhow::Result<()> {
     let machine =
         |server: &Server| Address::parse(&server.address, 0).ok().map(|address| address.with_port(0));
+    // With instance 0 nothing restarts. The reply has the random number that identifies the running process.
     let process = |server: &Server| {
         let request = pb::RestartRequest { instance: 0 };
         masters
@@ -85,6 +86,7 @@ pub(super) fn drain_request(server: u32, dry_run: bool) -> pb::SetServerModeRequ
     pb::SetServerModeRequest { server, mode: pb::ServerMode::Draining.into(), dry_run, ..Default::default() }
 }
 
+/// Fails if the staying voters of a cell would have no majority. Returns a note if they would only just have one.
 fn check_voters(
     masters: &Masters,
     status: &ClusterStatus,
@@ -149,7 +151,7 @@ fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> an
 
 /// Fails if a mount uses one of the host's certificates.
 pub(super) fn check_mounts(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
-    // A gateway has acknowledged nothing that is unwritten.
+    // An S3 gateway acknowledges only data that is written, so it has nothing to lose.
     let is_mount = |name: &str| !mooseng_protocol::s3::is_gateway_session(name);
     for session in admin::sessions(masters)?
         .iter()

@@ -83,7 +83,8 @@ struct Report {
     serving: bool,
 }
 
-/// The status of the masters that reply, by address.
+/// The status of the masters that reply, by address. `master_number` is the id of the replying master, or 0 if it runs
+/// an earlier release.
 type Replies = Vec<(String, pb::ClusterStatusReply)>;
 
 /// This host, with the addresses that it is to have.
@@ -144,6 +145,7 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
             args.check_local("gateway", gateway, &running)?;
         }
     }
+    // Masters that `--master` names replace the known ones. Otherwise only this host's old address is dropped.
     if !named.is_empty() {
         host.masters = named;
     } else if let Some(own) = old.get(&Role::Master) {
@@ -191,6 +193,7 @@ impl AddressArgs {
                 old.moved_to(old.announced.clone(), further)
             };
         };
+        // Port 0 means that none was given.
         let port = match self.port.unwrap_or(address.port()) {
             0 => old.announced.port(),
             port => port.saturating_add(offset),
@@ -402,7 +405,7 @@ impl Host {
         let start = |role: &Role| Ok((*role, Service::start(machine, role.name())?));
         let mut services = self.daemons.keys().map(start).collect::<anyhow::Result<BTreeMap<_, _>>>()?;
         let mut text = self.texts.get(&Role::Master).cloned();
-        // An inner error ends the wait.
+        // `poll` repeats the closure after `Err`. An `Ok` ends the wait, and holds the result of this function.
         poll(timeout, || {
             if let Err(error) = services.values_mut().chain(&mut gateway).try_for_each(Service::ensure_alive)
             {
@@ -414,15 +417,14 @@ impl Host {
                     replies.iter().any(|(_, reply)| reply.master_number == own.id),
                     "the master does not reply"
                 );
-                // Masters that move at the same moment have not found each other before their start. The edits add
-                // up: to forget a master while it restarts would make the two restart each other.
+                // Masters that move at the same moment start without each other's new addresses, so a master without a
+                // leader is restarted with those that have replied since. Each edit builds on the last one: if a master
+                // were forgotten while it restarts, the two would keep restarting each other.
                 let current = self.edited(Role::Master, text, &replies)?;
-                if current != *text
-                    && !replies.iter().any(|(_, reply)| {
-                        reply.master_number == own.id
-                            && reply.masters.iter().any(|master| master.role == "leader")
-                    })
-                {
+                let knows_leader = replies.iter().any(|(_, reply)| {
+                    reply.master_number == own.id && reply.masters.iter().any(|master| master.role == "leader")
+                });
+                if current != *text && !knows_leader {
                     files::replace(&machine.config(Role::Master), &current)?;
                     Service::stop(machine, Role::Master.name())?;
                     services.extend([start(&Role::Master)?]);

@@ -186,6 +186,7 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
         poll(SETTLE_MAX, || admin::call_leader(&root, &pb::ForgetServerRequest { server: server.id }))?;
     }
     if host.with_role(Role::Master).next().is_some() {
+        // The list starts with the root cell, so that cell loses the masters last.
         for cell in cells.covered().into_iter().rev() {
             poll(SETTLE_MAX, || remove_masters(&cells.masters(cell), host))?;
         }
@@ -211,6 +212,7 @@ fn remove_masters(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
         };
         transfer_leadership(&masters, &format!("id:{}", successor.id), false)?;
     }
+    // The unreachable masters are removed first.
     leaving.sort_by_key(|master| master.role != "unreachable");
     for master in leaving {
         admin::call_leader(
@@ -224,6 +226,6 @@ fn remove_masters(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
 fn revoke(masters: &Masters, certificate: &Certificate, dry_run: bool) -> anyhow::Result<()> {
     let node =
         NodeId::parse(&certificate.id).context("the leader lists an invalid id")?.as_bytes().to_vec().into();
-    // During the trial, a master still votes.
+    // The dry run takes place while a master still votes, and the leader refuses a voter's certificate without `force`.
     admin::call_leader(masters, &pb::RevokeCertificateRequest { node, force: dry_run, dry_run }).map(drop)
 }

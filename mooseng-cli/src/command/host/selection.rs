@@ -51,16 +51,18 @@ impl Daemon {
             .iter()
             .map(|server| (Role::Chunkserver, server.id.into(), &server.name, server.address.as_str()));
         let role = |name: &str| if name == Role::Master.name() { Role::Master } else { Role::Chunkserver };
+        // `status.daemons` also has the current daemons. They are listed already, so the filter drops their second
+        // entry.
         let removed = status.daemons.iter().map(|daemon| (role(&daemon.role), daemon.id, &daemon.name, ""));
         let mut listed = BTreeSet::new();
         let all = masters.chain(servers).chain(removed).filter(|(role, id, ..)| listed.insert((*role, *id)));
         all.map(|(role, id, name, address)| {
             let seen = status.daemon(role, id).cloned().unwrap_or_default();
             // A chunkserver's default name is its host's and six hexadecimal digits.
-            let default = name
+            let default_name = name
                 .rsplit_once('-')
                 .filter(|(_, end)| end.len() == 6 && u32::from_str_radix(end, 16).is_ok());
-            let host = match default {
+            let host = match default_name {
                 Some((host, _)) if seen.host.is_empty() => host.into(),
                 _ => seen.host,
             };
@@ -68,7 +70,7 @@ impl Daemon {
             let own = certificates.iter().find(|known| known.id == certificate && known.name != *name);
             let joined_as = own
                 .map(|certificate| certificate.name.clone())
-                .or(default.map(|(host, _)| host.into()))
+                .or(default_name.map(|(host, _)| host.into()))
                 .unwrap_or_default();
             Self {
                 role: role.name(),
@@ -167,6 +169,8 @@ impl Selection {
             if staying.iter().any(|other| other.certificate == certificate.id) {
                 continue;
             }
+            // A certificate that was given by id, or that a leaving daemon has presented, is certainly the host's. A
+            // matching name suffices only if no staying daemon could own the certificate.
             let is_certain = by_id.contains(&&certificate.id)
                 || leaving.iter().any(|own| own.certificate == certificate.id);
             let is_named = leaving.iter().any(|own| own.may_own(certificate))
@@ -182,7 +186,8 @@ impl Selection {
         Ok(selection)
     }
 
-    /// Deals with the daemons whose host no master has seen.
+    /// Adds a note for each staying daemon that may be on the host, because no master has seen its host or certificate.
+    /// Fails instead if a certificate of its role would be revoked.
     fn check_unknown(
         &mut self,
         leaving: &[&Daemon],

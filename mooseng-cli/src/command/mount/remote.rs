@@ -52,7 +52,7 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
     let mount_point = mooseng_client::sync_mount(path)?;
     announce("reading the cell map");
     let cells = Cells::of(masters)?;
-    // All cells start their rounds at once.
+    // The first request to a cell starts a round there. Each pass asks every cell, so the rounds run in parallel.
     let mut waits: Vec<_> =
         sources(&cells, path)?.into_iter().map(|cell| (cell, pb::AwaitRoundRequest::default())).collect();
     let mut has_warned = false;
@@ -84,7 +84,8 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
         regions.dedup();
         let step = format!("waiting for {}{}", regions.join(", "), problems.concat());
         // The wait may last until an operator acts, and a script shows no progress.
-        if !problems.is_empty() && !std::mem::replace(&mut has_warned, true) {
+        if !problems.is_empty() && !has_warned {
+            has_warned = true;
             output::note(&format!("{step}: see `mooseng health`"));
         }
         announce(&step);
@@ -119,7 +120,7 @@ fn sources(cells: &Cells, path: &Path) -> anyhow::Result<Vec<CellId>> {
     Ok(found)
 }
 
-/// Returns a junction's primary, or without one the cell that the mount uses.
+/// Returns a junction's primary. A shared directory has none (`primary` is 0), so the cell that the mount uses counts.
 fn source(
     junction: &pb::Junction,
     mounted: impl FnOnce() -> anyhow::Result<CellId>,

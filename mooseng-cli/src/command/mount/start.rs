@@ -144,6 +144,7 @@ impl Request<'_> {
         let mut messages = BufReader::new(daemon.stderr.take().context("the mount daemon has no pipe")?);
         let mut error = None;
         while let Some(&first) = messages.fill_buf()?.first() {
+            // A daemon that has mounted keeps running, and announces its success with this byte.
             if first == MOUNTED {
                 return Ok(());
             }

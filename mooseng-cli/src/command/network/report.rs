@@ -51,7 +51,8 @@ impl Row {
         let used = checks.iter().position(|check| check.fault().is_usable());
         let mut rows = Vec::new();
         for (position, check) in checks.into_iter().enumerate() {
-            // Behind NAT, or without a route to the storage network, a node needs only one address to work.
+            // Behind NAT, or without a route to the storage network, a node needs only one address to work. So problems
+            // count only for the first usable address and a storage address, or for all if none is usable.
             let matters = used.is_none_or(|used| used == position) || check.is_storage;
             let subject = format!("{from} to {} {} at {}", target.role, target.name, check.address);
             rows.push(Self {

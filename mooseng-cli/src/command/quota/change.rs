@@ -103,6 +103,7 @@ fn send(
         Some(owner) => owner.to_string(),
         None => output::raw_name(&masters.full_path(&path)),
     };
+    // The default account stands for the directory at `path`.
     let account = Some(owner.map(Into::into).unwrap_or_default());
     let request = schema::SetQuotaRequest { account, path: path.into(), dry_run: args.dry_run, ..limits };
     let reply = admin::call_leader(&masters, &request).with_context(|| name.clone())?;

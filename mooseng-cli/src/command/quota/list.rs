@@ -110,6 +110,7 @@ fn of_cell(masters: &Masters, all: &mut Vec<Listed>) -> anyhow::Result<()> {
             admin::moved_directories(masters, page.iter().filter(|quota| quota.has_moved).map(id).collect())?;
         for quota in page.iter_mut().filter(|quota| !quota.path.is_empty()) {
             let found = moved.get(&id(quota));
+            // A directory that the scan has found gets its present path, and no longer counts as moved.
             quota.has_moved &= found.is_none();
             quota.path = masters.full_path(found.map_or(&quota.path, |path| path)).into();
         }

@@ -72,6 +72,7 @@ pub(super) fn paths<'a>(
         .collect())
 }
 
+/// Returns the snapshots of the directory with this inode, or with 0 all snapshots of the cell.
 fn fetch(masters: &Masters, directory: u64) -> Result<Vec<pb::SnapshotStatus>> {
     let mut all: Vec<pb::SnapshotStatus> = Vec::new();
     loop {
@@ -86,7 +87,8 @@ fn fetch(masters: &Masters, directory: u64) -> Result<Vec<pb::SnapshotStatus>> {
     }
 }
 
-/// Returns the snapshots of a directory. A former primary may have lost the directory itself to a round.
+/// Returns the snapshots of a directory. In a former primary, a replication round may have removed the directory
+/// itself. So the result includes the snapshots that were taken at this path, of a directory that is gone.
 fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::SnapshotStatus>)> {
     let (masters, path) = cells.place(typed)?;
     let found = admin::call_leader(&masters, &pb::FindDirectoryRequest { path: path.clone().into() });
@@ -100,12 +102,12 @@ fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::Snapsho
         moved.retain(|snapshot| {
             snapshot.root.as_ref().is_some_and(|root| root.has_moved && root.path == path)
         });
-        let now = paths(&masters, moved.iter().flat_map(|snapshot| &snapshot.root))?;
+        let present_paths = paths(&masters, moved.iter().flat_map(|snapshot| &snapshot.root))?;
         let shown = output::raw_name(&masters.full_path(&path));
         snapshots.extend(
             moved
                 .into_iter()
-                .filter(|snapshot| snapshot.root.as_ref().is_some_and(|root| now[&root.inode] == shown)),
+                .filter(|snapshot| snapshot.root.as_ref().is_some_and(|root| present_paths[&root.inode] == shown)),
         );
     }
     if snapshots.is_empty() {

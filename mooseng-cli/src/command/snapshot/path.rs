@@ -25,6 +25,7 @@ pub(super) fn open(typed: &Path, name: &str) -> Result<(PathBuf, Snapshot)> {
 fn open_exactly(typed: &Path, name: &str) -> Result<(PathBuf, Snapshot)> {
     let path = resolve(typed, name)?;
     let existing = path.ancestors().find(|above| above.symlink_metadata().is_ok()).unwrap_or(&path);
+    // The path may have been deleted, so its nearest existing ancestor must be on a mount.
     Object::exactly_at(existing)?;
     let snapshot = Snapshot::covering(&path, name)?;
     Ok((path, snapshot))
@@ -39,6 +40,7 @@ fn resolve(typed: &Path, name: &str) -> Result<PathBuf> {
         real.push(part);
         let is_link = real.is_symlink();
         if is_link && let Ok(covering) = Snapshot::covering(&real, name) {
+            // The link itself is meant if it is the last component and no slash follows it.
             let is_object = parts.peek().is_none() && !has_slash;
             let target = whole.canonicalize().ok().filter(|target| Snapshot::open(target, name).is_ok());
             let link = output::path(&real);

@@ -83,6 +83,7 @@ impl Options {
     };
 
     pub(super) fn is_admin(&self) -> bool {
+        // The first row of `UNSUPPORTED` is `admin`.
         self.unsupported[0]
     }
 }
@@ -140,6 +141,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
+    /// Parses a line. Returns `None` for one that exports nothing: `DEFAULTS`, or a line for the meta file system.
     fn line(&mut self, number: usize, text: &str, defaults: &mut Options) -> Result<Option<Line>, String> {
         if text.len() > LINE_BYTES_MAX {
             return Err(format!("the line is longer than {LINE_BYTES_MAX} bytes"));
@@ -148,6 +150,8 @@ impl Parser<'_> {
         let words: Vec<&str> = text.split_whitespace().collect();
         if words[0].eq_ignore_ascii_case("defaults") {
             let rest = &words[if words.get(1).is_some_and(|word| *word == "/") { 2 } else { 1 }..];
+            // The options are parsed twice, to learn whether earlier defaults still matter. The second pass would
+            // repeat the warnings of the first, so its own are dropped.
             let alone = self.options(rest, Options::DEFAULT)?;
             let warned = self.warnings.len();
             *defaults = self.options(rest, defaults.clone())?;
@@ -178,7 +182,7 @@ impl Parser<'_> {
             self.warnings.push("the password is not imported: the export's credential replaces it".into());
         }
         for ((name, reason, restricts), _) in
-            UNSUPPORTED.iter().zip(options.unsupported).filter(|option| option.1)
+            UNSUPPORTED.iter().zip(options.unsupported).filter(|(_, is_set)| *is_set)
         {
             let effect = if *restricts { format!(", {MORE}") } else { String::new() };
             self.warnings.push(format!("option {name} is not honoured{effect}: {reason}"));
@@ -272,6 +276,7 @@ impl Parser<'_> {
     }
 }
 
+/// Whether a text may name a password option. It matches fragments, so that it also finds misspelt names.
 fn mentions_password(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     ["pas", "pwd", "sswor", "md5"].iter().any(|part| text.contains(part))
@@ -315,9 +320,9 @@ fn split_addresses<'a>(words: &'a [&'a str]) -> (String, &'a [&'a str]) {
 fn items(words: &[&str]) -> Vec<String> {
     let mut items: Vec<String> = Vec::new();
     for word in words {
-        for (at, item) in word.split(',').enumerate().filter(|(_, item)| !item.is_empty()) {
+        for (position, item) in word.split(',').enumerate().filter(|(_, item)| !item.is_empty()) {
             let continues = |last: &&mut String| {
-                at == 0 && (item.starts_with(['=', ':']) || last.ends_with(['=', ':']) && !is_flag(item))
+                position == 0 && (item.starts_with(['=', ':']) || last.ends_with(['=', ':']) && !is_flag(item))
             };
             match items.last_mut().filter(continues) {
                 Some(last) => last.push_str(item),

@@ -35,6 +35,7 @@ pub(super) fn exports(lines: &[Line], warnings: &mut Vec<Diagnostic>) -> Vec<Pla
             anon_gid,
             ..Export::new("", line.path.as_bytes(), InodeId::ROOT)
         };
+        // An export without networks admits every address, so it cannot be merged with one that lists some.
         let fits = |entry: &&mut Planned| {
             has_same_access(&entry.export, &export)
                 && entry.password == line.options.password
@@ -61,13 +62,14 @@ pub(super) fn exports(lines: &[Line], warnings: &mut Vec<Diagnostic>) -> Vec<Pla
 /// Returns the squash mode and the anonymous identity that come closest to `maproot` and `mapall`.
 fn squash(options: &Options, warn: &mut impl FnMut(String)) -> (Squash, (u32, u32)) {
     let root = options.maproot;
+    let (root_uid, root_gid) = root;
     let (squash, (uid, gid)) = match options.mapall {
         Some(all @ (1.., _)) => {
             if all != root {
-                let effect = if root.0 == 0 { "less" } else { "possibly more" };
+                let (all_uid, all_gid) = all;
+                let effect = if root_uid == 0 { "less" } else { "possibly more" };
                 warn(format!(
-                    "with mapall, root also acts as {}:{}, not as {}:{}, which allows root {effect} than this line",
-                    all.0, all.1, root.0, root.1
+                    "with mapall, root also acts as {all_uid}:{all_gid}, not as {root_uid}:{root_gid}, which allows root {effect} than this line"
                 ));
             }
             (Squash::All, all)
@@ -76,9 +78,9 @@ fn squash(options: &Options, warn: &mut impl FnMut(String)) -> (Squash, (u32, u3
             if mapall.is_some() {
                 warn("mapall to root is not honoured: users keep their own identities".into());
             }
-            if root.0 == 0 {
-                if root.1 != 0 {
-                    warn(format!("the group of maproot is not honoured: root keeps gid 0, not {}", root.1));
+            if root_uid == 0 {
+                if root_gid != 0 {
+                    warn(format!("the group of maproot is not honoured: root keeps gid 0, not {root_gid}"));
                 }
                 return (Squash::None, (ANONYMOUS_ID, ANONYMOUS_ID));
             }
