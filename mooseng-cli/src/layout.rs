@@ -156,6 +156,7 @@ impl Layout {
         let regions = Regions::new(options.regions, base + PROXY_PORT)?;
         let sites = regions.as_ref().map(Regions::count);
         let data_sites = regions.as_ref().map(Regions::data_count);
+        // `count | 1` rounds the number of regions up to an odd one.
         let masters = options.masters.unwrap_or(sites.map_or(3, |count| u64::from(count | 1)));
         let chunkservers = options.chunkservers.unwrap_or(data_sites.map_or(6, |count| 2 * u64::from(count)));
         let copies = options.copies.unwrap_or(2);

@@ -120,7 +120,8 @@ impl Monitor {
         state.files.clone()
     }
 
-    /// Waits until all rates are known that will be, but at most `limit`. Fails if no master replies.
+    /// Waits for at most `limit` until the rates of the masters and of all reporting clients are known. Fails if no
+    /// master replies.
     pub(crate) fn await_rates(&self, limit: Duration) -> anyhow::Result<()> {
         let is_waiting = |state: &mut State| {
             let Sources { status, sampler, .. } = &state.sources;

@@ -202,6 +202,8 @@ fn start<T: Send + 'static>(
     Ok(result)
 }
 
+/// Returns the result of a query. If it fails or misses the deadline, returns `None` and stores the reason in
+/// `failure`.
 fn wait<T>(
     result: &Receiver<anyhow::Result<T>>,
     deadline: Instant,

@@ -70,6 +70,7 @@ pub(crate) fn run(target: &Target, args: &TopArgs) -> anyhow::Result<ExitCode> {
 
 fn once(monitor: &Monitor, args: &TopArgs) -> anyhow::Result<ExitCode> {
     monitor.await_rates(args.interval + FIRST_RATES_MAX)?;
+    // No sample is later than `u64::MAX`, so the history stays empty.
     let (view, _) = monitor.view(u64::MAX);
     let exit =
         if matches!(view.state, State::NoLeader | State::Unreachable) { Exit::NoLeader } else { Exit::Done };
@@ -89,6 +90,7 @@ fn stream(monitor: &Monitor, interval: Duration) -> anyhow::Result<()> {
     drop(monitor.await_rates(interval + FIRST_RATES_MAX));
     loop {
         output::json_line(&monitor.view(u64::MAX).0)?;
+        // With no event requested, this sleeps for the interval unless the pipe reports an error or a hang-up.
         if !wait(std::io::stdout(), PollFlags::empty(), interval)?.is_empty() {
             return Ok(());
         }
@@ -119,7 +121,8 @@ fn show(terminal: &mut DefaultTerminal, monitor: &Monitor, stop: &AtomicBool) ->
     while !stop.load(Ordering::Relaxed) {
         let (view, history) = monitor.view(0);
         terminal.draw(|frame| screen.draw(view, &history, frame.buffer_mut()))?;
-        // The library would loop for ever on a terminal that has hung up, so it only reads input that is there.
+        // Reading an event would loop for ever on a terminal that has hung up, so it is done only if there is input and
+        // no error or hang-up.
         let input = wait(std::io::stdin(), PollFlags::IN, REDRAW_INTERVAL)?;
         if !input.difference(PollFlags::IN).is_empty() {
             break;

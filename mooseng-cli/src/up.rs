@@ -335,19 +335,22 @@ impl Startup<'_> {
         Ok(true)
     }
 
-    /// Starts the mounts if they are wanted, and returns whether the cluster has them; `None` on a stop signal.
+    /// Starts the mounts if they are wanted. Returns `mounting`, or `Unavailable` if the system forbids them; `None` on
+    /// a stop signal.
     fn mounts(&mut self, mounts: &[Mount], mut mounting: Mounting) -> anyhow::Result<Option<Mounting>> {
         if mounting == Mounting::Wanted {
             let created: Vec<&Mount> = mounts.iter().filter(|mount| !mount.point.exists()).collect();
             for mount in mounts {
                 self.daemons.start(&mount.name)?;
             }
+            // If the system forbids mounting, the cluster runs without mounts. Any other failure ends the start.
             let refusal = match self.wait(|| missing_mount(mounts)) {
                 Ok(is_mounted) => return Ok(is_mounted.then_some(mounting)),
                 Err(error) => self.daemons.mount_refusal().ok_or(error)?,
             };
             mounting = Mounting::Unavailable(format!("this system forbids mounting ({refusal})"));
-            // Files that a user copied there would land on the local disk.
+            // The mount points that this start has created are removed, because files copied there would land on the
+            // local disk.
             for mount in &created {
                 drop(std::fs::remove_dir(&mount.point));
             }

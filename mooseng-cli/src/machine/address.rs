@@ -104,6 +104,7 @@ pub(crate) fn in_cluster(masters: &[String], contacts: &[String]) -> anyhow::Res
     )
 }
 
+/// Returns the source address that the kernel chooses for a peer. Connecting a UDP socket sends nothing.
 fn source_toward(peer: SocketAddr) -> io::Result<IpAddr> {
     let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;

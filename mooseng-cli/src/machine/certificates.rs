@@ -105,7 +105,8 @@ impl Setup {
             } else if let Some(dir) = path.parent()
                 && rustix::process::geteuid().is_root()
             {
-                // The daemon replaces the file, so it is the directory's owner.
+                // The daemon replaces the file later, so the file goes to the directory's owner, or to the service user
+                // if root owns the directory.
                 let owned = fs::metadata(dir).and_then(|dir| match dir.uid() {
                     0 => self.user.map_or(Ok(()), |user| lchown(&path, Some(user.uid), Some(user.gid))),
                     uid => lchown(&path, Some(uid), Some(dir.gid())),

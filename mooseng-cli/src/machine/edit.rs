@@ -143,6 +143,7 @@ pub(crate) fn with_members(
     Ok(set_list(text, key, place.as_ref(), &list))
 }
 
+/// Like `set`, for a list. The comments within the old list move to the start of the new one.
 fn set_list<T>(text: &str, key: &str, place: Option<&Spanned<T>>, list: &str) -> String {
     let lines = place.iter().flat_map(|place| text[place.span()].lines());
     let comments: String =

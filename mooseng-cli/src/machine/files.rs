@@ -36,6 +36,7 @@ pub(crate) fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     replace().with_context(|| format!("write {}", output::path(path)))
 }
 
+/// Writes and syncs a temporary file, which `publish` then gives the name `path`.
 fn write(
     path: &Path,
     bytes: &[u8],
@@ -74,6 +75,7 @@ pub(super) fn private_dir(path: &Path, owner: Option<Owner>) -> anyhow::Result<(
     changed.with_context(|| format!("set the owner and mode of {}", output::path(path)))
 }
 
+/// Sets the owner and the mode of a file, and syncs it.
 fn own(file: &File, mode: u32, owner: Option<Owner>) -> io::Result<()> {
     if let Some(Owner { uid, gid }) = owner {
         unix::fchown(file, Some(uid), Some(gid))?;

@@ -125,7 +125,10 @@ impl Setup {
         config.gateway_key_file = self.write_gateway_key(gateway_key)?;
         mooseng_s3::probe(&config)?;
         config.client = self.share_credentials()?;
-        self.resumes.then(|| fs::remove_file(path.with_extension("crt")));
+        if self.resumes {
+            // The interrupted run may have left a certificate, which `files::create` would not replace.
+            fs::remove_file(path.with_extension("crt")).ok();
+        }
         (config.tls_certificate_file, config.tls_key_file) =
             Some(self.write_https_certificate(&location.announced)?).unzip();
         let text = format!("# The manual's s3.md describes all keys.\n{}", toml::to_string(&config)?);
@@ -151,7 +154,7 @@ impl Setup {
         Ok(())
     }
 
-    /// Starts a stopped gateway at a location. Its self-signed certificate follows.
+    /// Starts a stopped gateway at a location. If the address changes, a self-signed certificate is created anew.
     pub(crate) fn move_gateway(&self, to: &Location) -> Result<Service> {
         let machine = &self.machine;
         let path = self.machine.daemon_config(GATEWAY);

@@ -15,7 +15,7 @@ pub(crate) struct FurtherAddresses {
 /// Where a daemon is.
 #[derive(Clone, Debug)]
 pub(crate) struct Location {
-    /// The number of a master.
+    /// The number of a master; it means nothing for other daemons.
     pub(crate) id: u64,
     pub(crate) listen: Address,
     pub(crate) announced: Address,

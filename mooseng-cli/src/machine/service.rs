@@ -36,6 +36,7 @@ pub(crate) struct Service {
     pub(crate) log: String,
     /// The command that stops it.
     pub(crate) stop: String,
+    /// The process and its log file, if this command has started the daemon without systemd.
     #[serde(skip)]
     child: Option<(Child, PathBuf)>,
 }

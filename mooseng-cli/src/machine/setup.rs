@@ -233,7 +233,7 @@ impl Setup {
             );
         }
         for (role, location) in
-            [(Role::Client, None)].into_iter().chain(node.daemons().map(|(a, b)| (a, Some(b))))
+            [(Role::Client, None)].into_iter().chain(node.daemons().map(|(role, location)| (role, Some(location))))
         {
             let path = self.machine.config(role);
             if path.exists() {
@@ -294,6 +294,7 @@ impl Setup {
             lines +=
                 &format!("further_servers = {}\n", super::disk_list::server_list(&node.further_servers)?);
         }
+        // Only the machine that creates the cluster has `copies`, and only its master may bootstrap.
         let last = if role == Role::Master && cluster.copies.is_none() { NO_BOOTSTRAP } else { "" };
         Ok(format!("# The manual's config.md describes all keys.\n{lines}{list_key} = {list}\n{last}"))
     }

@@ -30,6 +30,8 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
+    /// Parses the arguments. `known` lists the option letters as for `getopt(3)`: a colon follows one that takes a
+    /// value.
     pub(super) fn parse(target: &'a Target, known: &str, args: Vec<OsString>) -> Result<Self> {
         let mut parser = lexopt::Parser::from_iter(args);
         let mut options = Vec::new();
@@ -43,8 +45,8 @@ impl<'a> Call<'a> {
                 Arg::Short(letter) => (letter != ':' && known.contains(letter)).then_some(letter),
                 Arg::Long(word) => LONG_OPTIONS
                     .iter()
-                    .find(|option| option.0 == word && known.contains('V'))
-                    .map(|option| option.1),
+                    .find(|(name, _)| *name == word && known.contains('V'))
+                    .map(|(_, letter)| *letter),
             }
             .ok_or_else(|| arg.unexpected())?;
             options.push((
@@ -140,13 +142,14 @@ pub(super) fn find(path: &Path) -> Result<Object> {
 /// Acts on each path, and goes on after an error.
 pub(super) fn each(paths: &[PathBuf], act: impl Fn(&Path, &Object) -> Result<()>) -> Result<ExitCode> {
     ensure!(!paths.is_empty(), "a path is missing");
-    let fails = |path: &&PathBuf| {
-        find(path)
-            .and_then(|object| act(path, &object))
-            .inspect_err(|error| print("", path, &format!(": {}", describe(error))))
-            .is_err()
-    };
-    Ok(u8::from(paths.iter().filter(fails).count() > 0).into())
+    let mut code = ExitCode::SUCCESS;
+    for path in paths {
+        if let Err(error) = find(path).and_then(|object| act(path, &object)) {
+            print("", path, &format!(": {}", describe(&error)));
+            code = ExitCode::FAILURE;
+        }
+    }
+    Ok(code)
 }
 
 /// Prints `PATH:` and an answer for each path.

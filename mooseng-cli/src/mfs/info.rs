@@ -21,7 +21,7 @@ pub(super) fn directory(call: &Call<'_>) -> Result<ExitCode> {
     call.refuse("p", "use `mooseng file du PATH`, which walks the tree")?;
     call::each(&call.operands, |path, object| {
         let usage = du::measure(&call.access, object, false)?;
-        // The masters keep no such total.
+        // The masters keep no count of a tree's chunks, so this estimates one per file, or more if the bytes need them.
         let chunks = usage.files.min(usage.allocated_bytes).max(usage.allocated_bytes.div_ceil(CHUNK_SIZE));
         let rows = [
             ('i', "inodes:", usage.files + usage.directories + usage.others, ""),
@@ -55,7 +55,8 @@ fn chunks(call: &Call<'_>, file: &Object) -> Result<Vec<Chunk>> {
     Ok(call.access.chunks(file)?.into_iter().filter(|chunk| chunk.version > 0).collect())
 }
 
-/// Returns the number of full copies that would survive as many losses.
+/// Returns the number of full copies that would survive as many losses as the chunk. An erasure-coded chunk is readable
+/// while `data_shards` shards are live, so that many count as one copy.
 fn copies(chunk: &Chunk) -> u32 {
     (chunk.live + 1).saturating_sub(chunk.data_shards.max(1))
 }
@@ -109,9 +110,10 @@ pub(super) fn file(call: &Call<'_>) -> Result<ExitCode> {
         }
         let mut next = 0;
         for chunk @ Chunk { index, chunk: id, version, .. } in &chunks {
-            for hole in std::mem::replace(&mut next, index + 1)..*index {
+            for hole in next..*index {
                 line(&format!("\tchunk {hole}: empty"));
             }
+            next = index + 1;
             line(&format!("\tchunk {index}: {id:016X}_{version:08X} / (id:{id} ver:{version})"));
             for (number, copy) in
                 (1..).zip(chunk.copies.iter().filter(|copy| !["away", "lost"].contains(&copy.state.as_str())))

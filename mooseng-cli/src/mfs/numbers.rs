@@ -16,6 +16,7 @@ pub(super) enum Numbers {
     },
 }
 
+/// Formats a number with the smallest prefix that leaves at most three digits. A scaled value below 10 gets a decimal.
 fn human(number: u64, is_binary: bool) -> String {
     let base: u128 = if is_binary { 1024 } else { 1000 };
     let scaled = (0..).zip(PREFIXES).find_map(|(power, (decimal, binary))| {
@@ -43,6 +44,7 @@ impl Numbers {
         };
         options.fold(default, |earlier, letter| match letter {
             'h' | 'H' => human(letter == 'h', false),
+            // The position of the letter is the power of 1,024.
             _ => "nkmg".find(letter).map_or(earlier, Self::Plain),
         })
     }
@@ -72,6 +74,7 @@ pub(super) fn parse(text: &str) -> Option<u64> {
     let unit = if prefix.ends_with('i') { 1024_u128 } else { 1000 }.pow(power);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    // The digits without the point are `scale` times the number. Adding half of `scale` rounds the quotient.
     (format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(unit)?.checked_add(scale / 2)? / scale)
         .try_into()
         .ok()

@@ -32,6 +32,7 @@ fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
     });
     let limits =
         [own.map(|quota| quota.soft), own.map(|quota| quota.hard)].map(|limit| limit.map(quota::amount));
+    // A quota that counts allocated bytes appears in the row `size`, and any other in the row `length`.
     let is_on_size = own
         .and_then(|quota| quota.account)
         .is_some_and(|account| reply.counting_allocated.contains(&account));
@@ -116,6 +117,7 @@ pub(super) fn delete(call: &Call<'_>) -> Result<ExitCode> {
     call.refuse("sSrR", OTHER_LIMITS)?;
     change(
         call,
+        // `-a` removes both soft limits, and `-A` both hard ones.
         ["ia", "IA", "la", "LA"]
             .map(|letters| letters.chars().any(|letter| call.has(letter)).then_some(UNLIMITED)),
         None,

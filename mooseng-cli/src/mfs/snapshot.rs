@@ -29,6 +29,7 @@ pub(super) fn make(call: &Call<'_>) -> Result<ExitCode> {
         output::line("can snapshot multiple elements only into existing directory");
         return Ok(FAILED.into());
     }
+    // The umask can only be read by setting it.
     let umask = call.has('c').then(|| rustix::process::umask(Mode::empty()).as_raw_mode());
     let style = Style { splits_links: !call.has('p'), marks: true, umask };
     let mut code = 0;
@@ -99,7 +100,8 @@ pub(super) fn remove(call: &Call<'_>) -> Result<ExitCode> {
         // MooseFS would remove the target of a symbolic link.
         require(!path.symlink_metadata()?.is_symlink(), Errno::PERM)?;
         let object = call::find(path)?;
-        require(marked::remove(&object.path, partly, &terminal)? || call.has('f'), Errno::PERM)
+        let has_removed_all = marked::remove(&object.path, partly, &terminal)?;
+        require(has_removed_all || call.has('f'), Errno::PERM)
     };
     let mut code = ExitCode::SUCCESS;
     for path in &call.operands {

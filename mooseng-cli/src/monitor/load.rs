@@ -122,8 +122,8 @@ impl Load {
     }
 }
 
-/// Returns the latency of the request with this rank, interpolated within its bucket. The last bucket has no upper
-/// bound, so it yields its lower one.
+/// Returns the latency in microseconds of the request with this rank, interpolated within its bucket. Bucket `n` ends
+/// at 2^n, where the next one begins. The last bucket has no upper bound, so it yields its lower one.
 fn latency_at(histogram: &[f64; BUCKETS], mut rank: f64) -> Option<u64> {
     for (bucket, count) in histogram.iter().enumerate().filter(|(_, count)| **count > 0.0) {
         if rank <= *count {

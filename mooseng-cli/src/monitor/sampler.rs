@@ -116,6 +116,8 @@ struct Client {
 }
 
 impl Client {
+    /// Returns the state after a report. A report with the same clock is the last one again, and one with an earlier
+    /// clock starts anew, without a rate.
     fn next(last: Option<Self>, report: pb::Traffic, now: Duration) -> Self {
         let first = Self { report, rate: None, expires: now + GRACE };
         let Some(last) = last else { return first };
@@ -140,7 +142,7 @@ impl Client {
 pub(super) struct Sampler {
     pub(super) masters: Daemons,
     pub(super) servers: Daemons,
-    /// By session; `None` while the sessions are unknown.
+    /// By session; `None` while the sessions are unknown. A session has `None` until its first report.
     clients: Option<BTreeMap<u64, Option<Client>>>,
     /// The recent numbers of pending chunks, since that number last rose.
     backlog: VecDeque<(Duration, u64)>,

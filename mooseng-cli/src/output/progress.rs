@@ -124,6 +124,7 @@ fn describe(done: u64, total: Option<u64>, rate: Option<f64>, unit: &str) -> Str
         Some(Err(_)) => ", ETA unknown".to_owned(),
         None => String::new(),
     };
+    // A rate below 10 gets one decimal.
     format!(": {count} {unit}, {rate:.*}/s{eta}", usize::from(rate < 10.0))
 }
 

@@ -81,6 +81,7 @@ pub(super) fn table(map: &pb::CellMap) -> Vec<Cell> {
     }
     let mut cells: Vec<Cell> = map.cells.iter().map(|cell| Cell::new(map, cell)).collect();
     let is_healthy = |cell: &Cell| cell.replication.as_ref().is_none_or(Replication::is_healthy);
+    // `false` sorts first: cells without a leader, then others that are not up, then those with unhealthy replication.
     cells.sort_by_key(|cell| (cell.state != "no-leader", cell.state == "up", is_healthy(cell)));
     cells
 }
@@ -89,8 +90,8 @@ pub(super) fn table(map: &pb::CellMap) -> Vec<Cell> {
 pub(super) fn assess_safety(cells: &[Cell], has_leader: bool, verdict: (Safety, String)) -> (Safety, String) {
     let others = || cells.iter().filter(|cell| cell.cell != 0);
     let silent: Vec<&Cell> = others().filter(|cell| cell.state == "no-leader").collect();
-    let short = others().find(|cell| cell.voters_reachable.is_some_and(|reachable| reachable < cell.voters));
-    match (&silent[..], short) {
+    let lacking_voter = others().find(|cell| cell.voters_reachable.is_some_and(|reachable| reachable < cell.voters));
+    match (&silent[..], lacking_voter) {
         _ if cells.is_empty() => verdict,
         _ if !has_leader => {
             let led = others().filter(|cell| cell.leader.is_some()).count();

@@ -37,7 +37,7 @@ impl Overview {
             let names: Vec<&str> = regions.regions.iter().map(|region| region.name.as_str()).collect();
             lines.push(row("regions", &format!("{}: {}", regions.state, names.join(", "))));
         }
-        // The findings name the cells in trouble, and need the rows.
+        // With several findings there is no room for a row per cell, and the findings name the cells in trouble.
         lines.extend(self.cell_lines(if self.findings.len() > 1 { 0 } else { CELLS_MAX }));
         lines.extend(totals(cluster));
         lines.extend(self.backup.iter().map(|backup| row("backup", &backup.describe())));
@@ -66,6 +66,7 @@ impl Overview {
     }
 
     fn activity_lines(&self) -> Vec<String> {
+        // A line about TLS takes the row of one activity.
         let rows = ACTIVITIES_MAX - usize::from(self.tls.exceptions().is_some());
         let shown = self.activity.iter().take(rows);
         let mut texts: Vec<String> =

@@ -113,7 +113,8 @@ pub(super) fn words(line: &str) -> Vec<String> {
                 letters.find(|next| *next == ')');
                 word.push('1');
             }
-            // A bar inside a word would start a pipe, so it must not pass for a list of choices.
+            // These end the command only at the start of a word. In a shell, `one|other` would start a pipe, so it is
+            // kept whole and cannot pass for the valid word `one`.
             '#' | '|' | '&' | '>' | '<' | '…' if word.is_empty() => break,
             ';' | ')' => break,
             ' ' => words.push(std::mem::take(&mut word)),

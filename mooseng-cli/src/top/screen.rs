@@ -147,6 +147,7 @@ impl Screen {
     /// The table with the focus gets what it needs, but leaves the other a third of the rows.
     fn draw_tables(&mut self, [servers, clients]: [Listing; 2], area: Rect, buffer: &mut Buffer) {
         let (focused, other) = if self.on_clients { (&clients, &servers) } else { (&servers, &clients) };
+        // Each table needs one row for its heading.
         let room = usize::from(area.height).saturating_sub(2);
         self.page = focused.rows.len().min(room - other.rows.len().min(room / 3));
         self.first = self.first.min(focused.rows.len() - self.page);

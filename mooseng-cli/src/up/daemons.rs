@@ -71,7 +71,7 @@ impl Daemons {
         let mounts = mounts.map(|mount| daemon(&mount.name, "mount", mount.region, Some(mount.point)));
         let daemons = Self { data: data.to_owned(), daemons: masters.chain(servers).chain(mounts).collect() };
         let running: Vec<String> =
-            daemons.daemons.iter().filter_map(|p| daemons.leftover_pid(&p.name)).collect();
+            daemons.daemons.iter().filter_map(|daemon| daemons.leftover_pid(&daemon.name)).collect();
         ensure!(
             running.is_empty(),
             "daemons of this cluster are still running: stop them with kill {}",
@@ -106,7 +106,7 @@ impl Daemons {
     /// Starts masters and chunkservers.
     pub(crate) fn start_servers(&mut self) -> anyhow::Result<()> {
         let names: Vec<String> =
-            self.daemons.iter().filter(|p| p.kind != "mount").map(|p| p.name.clone()).collect();
+            self.daemons.iter().filter(|daemon| daemon.kind != "mount").map(|daemon| daemon.name.clone()).collect();
         names.iter().try_for_each(|name| self.start(name))
     }
 
@@ -190,7 +190,7 @@ impl Daemons {
         Ok(())
     }
 
-    /// Returns the system's words if it has forbidden a mount's last start.
+    /// Returns the error message, such as "Permission denied", if the system has forbidden a mount's last start.
     pub(crate) fn mount_refusal(&self) -> Option<&'static str> {
         self.daemons.iter().filter(|daemon| daemon.kind == "mount").find_map(|mount| {
             let mut log = File::open(self.log_file(&mount.name)).ok()?;

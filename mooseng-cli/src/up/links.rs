@@ -112,7 +112,7 @@ impl Drop for Links {
     }
 }
 
-/// The directions that a request names.
+/// Returns the directions, as `(from, to)`, that a request names. `None` stands for every region.
 fn directions(
     count: u8,
     region: Option<u8>,

@@ -41,6 +41,7 @@ pub(super) fn write_targets(data: &Path, layout: &Layout, mounts: &[Mount]) -> a
     let target = |(name, assigned): (String, SocketAddr)| {
         let address = configured(&config_path(data, &name)).unwrap_or_else(|| assigned.to_string());
         let labels = serde_json::json!({ "cluster": layout.cluster_id, "instance": name });
+        // An empty `metrics_listen` disables the endpoint.
         (!address.is_empty()).then(|| serde_json::json!({ "targets": [address], "labels": labels }))
     };
     let targets: Vec<_> = addresses(layout, mounts).into_iter().filter_map(target).collect();

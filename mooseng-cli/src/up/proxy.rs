@@ -34,7 +34,7 @@ const READ_BYTES: usize = 256 << 10;
 /// The longest sleep, and so the time in which the proxy notices a restored link or a stop.
 const SLEEP_MAX: Duration = Duration::from_millis(50);
 
-/// A set of cut directions between regions, which are numbered from 1 to 7.
+/// A set of cut directions between regions, which are numbered from 1 to 7. It is a matrix of 8 by 8 bits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Cuts(u64);
 
@@ -130,11 +130,11 @@ impl Relay {
         let clock = SystemClock::default();
         let mut scratch = vec![0; READ_BYTES];
         while !self.shared.stop.load(Ordering::SeqCst) {
-            let (has_callers, readable) = self.wait(self.turn(clock.monotonic()))?;
+            let (has_callers, ready) = self.wait(self.turn(clock.monotonic()))?;
             let turn = self.turn(clock.monotonic());
-            let mut readable = readable.into_iter();
+            let mut ready = ready.into_iter();
             self.connections.retain_mut(|connection| {
-                connection.advance(turn, readable.next().unwrap_or_default(), &mut scratch)
+                connection.advance(turn, ready.next().unwrap_or_default(), &mut scratch)
             });
             if has_callers {
                 self.accept(turn.now);
@@ -173,6 +173,7 @@ impl Relay {
         for ((index, end), polled) in ends.iter().zip(&polled) {
             ready[*index][*end] = !polled.revents().is_empty();
         }
+        // The listeners follow the connections' ends in `polled`.
         Ok((polled[ends.len()..].iter().any(|polled| !polled.revents().is_empty()), ready))
     }
 

@@ -36,7 +36,8 @@ struct Config {
 /// Rewrites the paths that lead into the directory that `data` was copied or moved from; all other text stays. Fails, before it
 /// changes anything, if a copy would share storage with its original.
 pub(super) fn relocate(data: &Path, layout: &Layout) -> anyhow::Result<()> {
-    // The mounts come first: after a crash, the remaining servers still show the old location.
+    // Only a server's configuration reveals the old directory. The mounts are therefore rewritten first, so that a run
+    // after a crash still finds it.
     let servers = layout.masters.iter().chain(&layout.chunkservers).map(|node| node.name.as_str());
     let mounts = layout.mounts(data);
     let names = mounts.iter().map(|mount| mount.name.as_str()).chain(servers);
@@ -92,6 +93,8 @@ impl Config {
 
     /// The data directory for which `up` wrote this server's configuration, unless an administrator has replaced the paths.
     fn origin(&self) -> Option<&Path> {
+        // `up` writes `data = DIR/NAME` and `key_file = DIR/cluster.key`, so each of them reveals DIR. If they
+        // disagree, the one that holds a cluster counts.
         let [by_data, by_key] = [(&self.paths.data, self.name.as_str()), (&self.paths.key_file, CLUSTER_KEY)]
             .map(|(path, name)| {
                 path.as_ref().map(Spanned::get_ref).filter(|path| path.ends_with(name))?.parent()
@@ -138,6 +141,7 @@ impl Config {
             .chain([key_file, client_key_file, certificate_file, ca_file].into_iter().flatten());
         let by_offset: BTreeMap<_, _> = paths.map(|path| (path.span().start, path)).collect();
         let mut text = self.text.clone();
+        // Replacing from the end keeps the earlier spans valid.
         for old in by_offset.into_values().rev() {
             if let Some(new) = moved(old.get_ref()).filter(|new| new != old.get_ref()) {
                 text.replace_range(old.span(), &toml::Value::try_from(new)?.to_string());

@@ -10,7 +10,7 @@ use mooseng_s3::{Config, Gateway};
 use crate::layout::{self, Layout, Mount};
 use crate::output;
 
-/// Counted from the first port. The proxy between regions has it only on other addresses.
+/// The gateway's port, counted from the cluster's first. The proxy between regions has the same, on other addresses.
 const PORT: u16 = 19;
 
 /// Returns the gateway and its URL. The cluster is usable without one.

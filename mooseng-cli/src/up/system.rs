@@ -37,7 +37,8 @@ pub(crate) fn check() -> anyhow::Result<()> {
         } else {
             bail!("fusermount3 is missing: install the package fuse3");
         };
-        // Two clusters may be started at once on a fresh machine, and package managers do not wait for each other.
+        // Two clusters may be started at once on a fresh machine, and package managers do not wait for each other. The
+        // other start may have installed the package while this one waited for the lock.
         let lock = if root {
             File::create(INSTALL_LOCK).and_then(|file| file.lock().map(|()| file)).ok()
         } else {
@@ -51,7 +52,7 @@ pub(crate) fn check() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the system's words if the log of a failed mount shows that `mount(2)` is forbidden.
+/// Returns the error message if the log of a failed mount shows that `mount(2)` is forbidden.
 ///
 /// Only an attempt tells, because capabilities, seccomp and security modules all have a say. `fusermount3` reports the
 /// errno only as text, which it does not translate.

@@ -52,7 +52,7 @@ fn is_local(host: &str) -> bool {
         || address.is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
-/// Compares in constant time, through the tags that both give as keys.
+/// Compares in constant time. Equal secrets are equal HMAC keys, so one verifies the tag that the other has signed.
 fn is_same(one: &Secret, other: &Secret) -> bool {
     let key = |secret: &Secret| hmac::Key::new(hmac::HMAC_SHA256, secret.bytes());
     hmac::verify(&key(one), &[], hmac::sign(&key(other), &[]).as_ref()).is_ok()

@@ -19,7 +19,8 @@ pub(super) fn paths(reply: &mut Value) {
     }
 }
 
-/// A finding about a cell begins with the cell's path. Without that, the rest can stay.
+/// A finding about a cell begins with `cell N (PATH): `, so cutting it at the path would lose all of it. This removes
+/// the path from that prefix.
 fn shorten_cell_names(reply: &mut Value) {
     let names = |cell: &Value| {
         let short = format!("cell {}", cell["cell"]);

@@ -159,6 +159,7 @@ fn default_threads(cores: usize) -> usize {
 /// Returns the limit of the write buffer, and that of read-ahead. A client uses only what its rate needs.
 fn default_buffer_bytes(memory_bytes: u64) -> usize {
     let bytes = (memory_bytes / 32).clamp(16 << 20, 2 << 30);
+    // The shifts round down to whole MiB.
     (bytes >> 20 << 20) as usize
 }
 
@@ -236,7 +237,7 @@ impl ClientConfig {
     }
 }
 
-/// TOML has no such number, and the default says the same.
+/// Whether `retry_ms` is left out of a written file. `RETRY_FOREVER` exceeds the integers of TOML, and is the default.
 fn is_forever(retry_ms: &u64) -> bool {
     *retry_ms == ClientConfig::RETRY_FOREVER
 }

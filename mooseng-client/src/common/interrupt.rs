@@ -19,7 +19,7 @@ thread_local! {
     static IS_MASKED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The cancellation token of one call.
+/// The cancellation token of one call: a flag that a signal raises, and the deadline that `within` sets.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Interrupt(Arc<AtomicBool>, Option<Instant>);
 
@@ -59,7 +59,7 @@ pub(crate) fn detached<T>(work: impl FnOnce() -> T) -> T {
     with_token(None, work)
 }
 
-/// Runs a step that must not stop halfway.
+/// Runs a step that must not stop halfway. The thread has no token meanwhile, so `check` succeeds.
 pub(crate) fn masked<T>(step: impl FnOnce() -> T) -> T {
     let _restore = Restore(CURRENT.take(), IS_MASKED.replace(true));
     step()

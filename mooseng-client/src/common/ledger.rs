@@ -39,9 +39,10 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Records of 64 bytes: for a million open files with locks and dirty data.
+    /// The number of blocks, and the words in each. Records of 64 bytes suffice for a million open files with locks and
+    /// dirty data.
     const RECORDS: (usize, usize) = (1 << 22, record::WORDS);
-    /// Pages of 4 KiB: for several full caches of the longest names.
+    /// The same for pages of 4 KiB, which suffice for several full caches of the longest names.
     const PAGES: (usize, usize) = (1 << 18, 512);
 
     /// Returns new memory, of which only the used part is allocated.
@@ -91,7 +92,8 @@ impl Ledger {
         let inherited = Mutex::new(records.into_iter().zip(memory.records.adopt()).collect());
         let inherited_pages = Mutex::new(memory.pages.adopt());
         let shared = Arc::new(Shared { memory, client_id, generation, inherited, inherited_pages });
-        // A process that fails to start must leave the inherited records to the next one.
+        // Dropping a slot frees its record. A process that fails to start must leave the inherited records to the next
+        // one, so the shared state is never dropped.
         std::mem::forget(Arc::clone(&shared));
         Ok(Self(Some(shared)))
     }
@@ -146,7 +148,7 @@ impl Ledger {
             .inherited
             .lock()
             .iter()
-            .map(|entry| entry.0)
+            .map(|(record, _)| *record)
             .filter(|record| cell.is_none() || record.cell() == cell)
             .collect()
     }
@@ -181,6 +183,7 @@ impl Records {
             Record::Lock(inode, _) => Some(inode),
             _ => None,
         });
+        // If at least two lock records change, `Torn` is kept until this function returns.
         let _torn = locks.nth(1).map(|inode| ledger.keep(Record::Torn(inode)));
         for (words, record) in &new {
             self.0.entry(*words).or_insert_with(|| ledger.keep(*record));

@@ -67,6 +67,7 @@ pub(super) fn candidates(assigned: &[Assigned<'_>], route_table: &str) -> Candid
 
 /// Returns the metric and the device, if a line of `/proc/net/ipv6_route` is a default route.
 fn default_route(line: &str) -> Option<(u32, &str)> {
+    // The second field is the length of the destination's prefix, which is 0 for a default route.
     let [_, "00", _, _, _, metric, _, _, flags, device] = line.split_whitespace().collect::<Vec<_>>()[..]
     else {
         return None;

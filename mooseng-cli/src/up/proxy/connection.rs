@@ -37,7 +37,7 @@ pub(super) struct Connection {
     accepted_at: Duration,
     caller: Socket,
     target: Target,
-    /// From the caller, and from the target.
+    /// The bytes from the caller, and those from the target. All pairs in this file have that order.
     pipes: [Pipe; 2],
 }
 
@@ -52,7 +52,7 @@ impl Connection {
         self.pipes.iter().map(Pipe::buffered).sum()
     }
 
-    /// Whether the link carries each pipe.
+    /// Returns for each pipe whether its direction of the link is intact.
     fn open(&self, cuts: Cuts) -> [bool; 2] {
         let Route { from, to, .. } = self.route;
         [!cuts.contains(from, to), !cuts.contains(to, from)]
@@ -112,6 +112,7 @@ impl Connection {
             }
             Target::Dialling(_) if ready[1] => self.finish_dial(now + delay),
             Target::Refused(due) if open[1] && now >= *due => {
+                // With a linger time of 0, closing the socket sends a reset.
                 if let Err(error) = set_socket_linger(&self.caller, Some(Duration::ZERO)) {
                     tracing::debug!(%error, "the caller gets an end of file instead of a reset");
                 }
@@ -134,6 +135,7 @@ impl Connection {
         true
     }
 
+    /// Ends a dial: the target becomes `Connected`, or after a failure `Refused` at `refusal_due`.
     fn finish_dial(&mut self, refusal_due: Duration) {
         if let Target::Dialling(socket) = std::mem::replace(&mut self.target, Target::Refused(refusal_due))
             && socket.is_connected().is_ok_and(|connected| connected)

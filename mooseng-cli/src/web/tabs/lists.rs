@@ -39,9 +39,9 @@ impl<Rank: Ord, Row> Selection<Rank, Row> {
         self.rows.truncate(SHOWN_MAX);
     }
 
-    /// Adds a cell's pages until an empty one, or until they exceed that cell's share.
-    fn read(&mut self, cells: usize, mut next_page: impl FnMut() -> Result<Vec<(Rank, Row)>>) -> Result<()> {
-        let end = self.read + READ_MAX / cells;
+    /// Adds a cell's pages until an empty one, or until they exceed its share of `READ_MAX` among `cell_count` cells.
+    fn read(&mut self, cell_count: usize, mut next_page: impl FnMut() -> Result<Vec<(Rank, Row)>>) -> Result<()> {
+        let end = self.read + READ_MAX / cell_count;
         while self.read <= end {
             let page = next_page()?;
             if page.is_empty() {
@@ -98,6 +98,7 @@ pub(super) fn quotas(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
             let permille =
                 |(_, used, limit): (_, u64, u64)| u128::from(used) * 1000 / u128::from(limit.max(1));
             let rank = Reverse((status.is_full(), status.resources().map(permille).max()));
+            // `Row::new` omits the path of a directory that has moved, but the page shows it, with the flag beside it.
             let has_moved = std::mem::take(&mut status.has_moved);
             if !status.path.is_empty() {
                 status.path = masters.full_path(&status.path).into();

@@ -50,6 +50,7 @@ pub(super) fn backups(cells: &Cells, overview: &Overview, notes: &mut Vec<String
 pub(super) fn exports(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
     let (exports, is_revoked) = export::list::fetch(&cells.chosen())?;
     let mut rows = Vec::new();
+    // A cell whose lookup has failed is not asked again.
     let mut silent = Vec::new();
     for export in &exports {
         let mut row = serde_json::to_value(export::view::View::from(export))?;

@@ -43,6 +43,7 @@ impl ClientOptions {
             Some(own) if own.subject.role != Role::Client => {
                 Err(bad(format!("{path} is for the role {}: use a client's certificate", own.subject.role)))
             }
+            // The key makes up for an expired certificate, except for one that is confined to an export (0 means none).
             Some(own) if own.is_expired(tls::now()) && (!has_key || own.subject.export != 0) => {
                 let remedy = tls::expiry_remedy(&self.certificate_file, &own.subject);
                 Err(bad(format!("{path} has expired: check this machine's clock, or {remedy}")))
@@ -52,6 +53,7 @@ impl ClientOptions {
     }
 }
 
+/// Returns a configured path; an empty one means that none is set.
 fn given(path: &Path) -> Option<&Path> {
     if path.as_os_str().is_empty() { None } else { Some(path) }
 }

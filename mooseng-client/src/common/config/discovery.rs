@@ -27,6 +27,7 @@ pub(crate) fn prefer_users_credentials(client: &mut ClientOptions, overrides: &[
     if let Some(own) = users_file("client.pem") {
         *certificate = own;
     } else if is_denied && client.config.client_key_file.exists() {
+        // An empty path means no certificate, so the client authenticates with the key.
         *certificate = PathBuf::new();
     }
 }

@@ -45,6 +45,7 @@ impl Log {
     /// Adds an entry, whose text is a file name or an address.
     pub(crate) fn push(&mut self, number: u64, text: &[u8]) {
         let Some(table) = self.table.as_ref().filter(|table| !table.has_overflowed()) else { return };
+        // An entry takes one word for its number, one for its length, and then its text.
         let needed = 2 + text.len().div_ceil(8);
         let place = |page: &Slot| {
             let at = load(page.words().get(1)?) as usize;
@@ -61,6 +62,7 @@ impl Log {
         for (word, value) in page[at..].iter().zip(values) {
             store(word, value);
         }
+        // The entry counts only once the header covers it, so a crash leaves no partial one.
         store(&page[1], (at + needed) as u64);
         self.count += 1;
     }

@@ -101,14 +101,14 @@ impl Table {
         (1..=self.highest()).map(|index| self.block(index)).filter(|block| load(&block[0]) != 0)
     }
 
-    /// Takes over those blocks, in the same order. Called once, before any insertion.
+    /// Takes over the blocks that are in use, in the order of `used`. Called once, before any insertion.
     pub(super) fn adopt(self: &Arc<Self>) -> Vec<Slot> {
         let slots = (1..=self.highest()).map(|index| Slot(Some((Arc::clone(self), index))));
-        // Dropping the others lists them as free.
+        // The filter drops the slots of unused blocks, which puts those blocks on the free list.
         slots.filter(|slot| load(&slot.words()[0]) != 0).collect()
     }
 
-    /// Fills the start of a free block. The first value must not be 0.
+    /// Fills the start of a free block. The first value must not be 0. If the table is full, the slot has no block.
     pub(super) fn insert(self: &Arc<Self>, values: &[u64]) -> Slot {
         let mut free = self.free.lock();
         let index = free.pop().unwrap_or_else(|| self.highest() + 1);
@@ -122,6 +122,7 @@ impl Table {
         }
         store(&self.words[HIGHEST], self.highest().max(index) as u64);
         drop(free);
+        // The first word marks the block as used, so the words are written in reverse.
         for (word, value) in self.block(index).iter().zip(values).rev() {
             store(word, *value);
         }

@@ -48,7 +48,11 @@ impl Followers {
     fn begin_round(&self, now: Duration) -> Option<Vec<FileHandle>> {
         let handles = self.handles.lock();
         let mut due = self.due.lock();
-        if handles.is_empty() || now < *due || self.is_running.swap(true, Ordering::AcqRel) {
+        if handles.is_empty() || now < *due {
+            return None;
+        }
+        let was_running = self.is_running.swap(true, Ordering::AcqRel);
+        if was_running {
             return None;
         }
         *due = now + FOLLOW_EVERY;

@@ -12,8 +12,9 @@ use crate::pure::file::Piece;
 use crate::runtime::flusher::Rescue;
 use crate::{ClientError, OpenFile, Result};
 
-/// How long a write-back waits to learn of a truncation, and for how long none does after a wait in vain.
+/// How long a write-back waits to learn of a truncation.
 const REVALIDATION_WAIT: Duration = Duration::from_secs(1);
+/// After such a wait has timed out, write-backs skip it for this long.
 const REVALIDATION_PAUSE: Duration = Duration::from_secs(4);
 
 impl Coherence<'_> {
@@ -25,10 +26,10 @@ impl Coherence<'_> {
         data: &[u8],
     ) -> Result<()> {
         let range = if self.writes_back { range } else { self.clip_to_length(file, range)? };
-        let mut newer: rangemap::RangeSet<u64> =
+        let mut skipped: rangemap::RangeSet<u64> =
             self.bypass.lock().overtaken(file.inode(), range.end).into_iter().collect();
-        newer.extend(self.kernel.state(file.inode()).take_zeroed(&range));
-        newer.gaps(&range).try_for_each(|part| {
+        skipped.extend(self.kernel.state(file.inode()).take_zeroed(&range));
+        skipped.gaps(&range).try_for_each(|part| {
             self.write_pages(
                 file,
                 part.start,
@@ -37,8 +38,8 @@ impl Coherence<'_> {
         })
     }
 
-    /// Writes pages back. To a restricted file they may only add, and repeat what it has. Other pages may have been
-    /// dirtied before the flag was set, so they go to `lost+found`.
+    /// Writes pages back. If the file is immutable or append-only, the pages must equal its existing bytes, and may at
+    /// most append. Pages that do more may have been dirtied before the flag was set, so they go to `lost+found`.
     fn write_pages(&self, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
         let is_restricted = |attr: &Attributes| attr.flags().has(InodeFlags::RESTRICTIONS);
         let known = file.inode.lock().visible();
@@ -60,7 +61,8 @@ impl Coherence<'_> {
         Err(FsError::NotPermitted.into())
     }
 
-    /// A mapping never extends a file, but the kernel writes back up to a length that may predate a truncation.
+    /// Cuts a range off at the file's end. A mapping never extends a file, but the kernel writes back up to a length
+    /// that may predate a truncation.
     fn clip_to_length(&self, file: &OpenFile, range: Range<u64>) -> Result<Range<u64>> {
         let size = || file.inode.lock().file.size();
         if range.end <= size() {
@@ -72,7 +74,8 @@ impl Coherence<'_> {
         Ok(range.start..size().clamp(range.start, range.end))
     }
 
-    /// Write-back that waited out an outage would fill the kernel's background queue, which other files' reads need.
+    /// Tries to refresh the file's length, with a time limit. Write-back that waited out an outage would fill the
+    /// kernel's background queue, which other files' reads need.
     fn revalidate_briefly(&self, file: &OpenFile) {
         if self.client.clock.monotonic() < *self.skips_revalidation_until.lock() {
             return;

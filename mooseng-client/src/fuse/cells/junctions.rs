@@ -32,7 +32,8 @@ pub(crate) struct Junctions {
     followed: Mutex<Arc<CellMap>>,
     /// The attributes of each cell's root that the kernel last got from that cell.
     roots: Mutex<BTreeMap<CellId, Attributes>>,
-    /// The reported roots that the kernel has got since, while their cells did not answer.
+    /// For each cell that did not answer, the root from the cell map whose permissions the kernel got instead. The
+    /// entry is removed when the kernel gets attributes from the cell itself.
     assumed: Mutex<BTreeMap<CellId, PinnedDirectory>>,
 }
 
@@ -55,7 +56,7 @@ impl Junctions {
         self.has_cells.load(Ordering::Relaxed)
     }
 
-    /// Returns the cell that a pinned directory stands for, if it is a junction.
+    /// Returns the cell that a pinned directory stands for, if it is a junction. A junction has its id in `rdev`.
     pub(crate) fn cell_at(&self, map: &CellMap, directory: &PinnedDirectory) -> Option<CellId> {
         let is_junction = directory.attr.flags().has(InodeFlags::JUNCTION);
         if is_junction { self.namespace.cell_at(map, directory.attr.rdev) } else { None }
@@ -95,7 +96,8 @@ impl Junctions {
         let map = self.namespace.map();
         let reported = map.roots.get(&cell).map(|root| root.attributes());
         reported.into_iter().chain(sent).max_by_key(|attr| attr.ctime).unwrap_or_else(|| {
-            // The kernel lets the owner change the mode without asking again, and the owner may have changed.
+            // The kernel lets the owner change the mode without asking again. The owner of a silent cell's root may
+            // have changed, so the kernel gets uid 0 instead.
             let uid = if map.is_silent(cell, self.namespace.clock().monotonic()) { 0 } else { junction.uid };
             junction.with(|attr| {
                 attr.inode = cell.root();

@@ -62,12 +62,17 @@ impl Router {
                 .or(root.as_ref())
                 .map(|directory| from_map(router, &map, directory, arguments))
             {
+                // The object is neither pinned nor the known root of a cell.
                 None => ask(),
+                // The map has the directory, but cannot answer this query.
                 Some(None) => router.in_cell_confirmed(request, call, |fs| handler(fs, call, arguments)),
-                Some(Some(_)) if router.ask_leader(cell, call, ask) => {}
+                // The map's answer is sent only if the cell has no leader.
                 Some(Some(answer)) => {
-                    router.junctions.assume(&map, cell);
-                    send(router, answer, call);
+                    let is_finished = router.ask_leader(cell, call, ask);
+                    if !is_finished {
+                        router.junctions.assume(&map, cell);
+                        send(router, answer, call);
+                    }
                 }
             }
         });
@@ -79,6 +84,7 @@ impl Router {
             self.namespace.await_open_in_background(cell).map_or_else(|error| call.fail(error), |()| ask())
         };
         let asked = self.outage.ask_leader(&self.namespace, cell, || call.attempt(attempt));
+        // An attempt does not send its failure. This one is no outage, so the request runs again to answer the caller.
         if asked == LeaderOutcome::Failed {
             ask();
         }
@@ -163,7 +169,8 @@ fn attr_ttl(attr: &Attributes) -> Duration {
     if is_cell_root(attr.inode) { Duration::ZERO } else { MAP_TTL }
 }
 
-/// Returns the answer to a question of `ls -l` that the map cannot answer. At a junction it must not wait.
+/// Answers a query of `ls -l` for which the map has no value. The root of a cell gets `EIO`, because listing its parent
+/// must not wait. Any other directory gets `None`, so that the request waits for the cell.
 pub(crate) fn unknown<T>(directory: &PinnedDirectory) -> Option<Result<T>> {
     is_cell_root(directory.attr.inode).then(|| Err(FsError::Io.into()))
 }

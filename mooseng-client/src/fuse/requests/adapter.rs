@@ -58,10 +58,12 @@ impl Adapter {
         self.0.cells.get(self.cell(file))
     }
 
+    /// Describes a request on one object.
     fn on(&self, req: &Request, operation: Operation, kind: Kind, object: INodeNo) -> calls::Request {
         self.between(req, operation, kind, [object; 2])
     }
 
+    /// Describes a request on two objects, such as the directories of a rename.
     fn between(
         &self,
         req: &Request,
@@ -358,6 +360,7 @@ impl Filesystem for Adapter {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Plain("open"), Kind::Query, ino), reply, [], move |fs, call, []| {
             let opened = fs.open_file(ino, flags, ids, call.id);
+            // `deliver` returns the result if the request was abandoned. The kernel then never releases the handle.
             if let Some(Ok((handle, _))) =
                 call.deliver(opened, |reply, (handle, how)| reply.opened(handle, how))
             {
@@ -608,6 +611,7 @@ impl Filesystem for Adapter {
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Plain("readdir"), Kind::Query, ino), reply, [], move |fs, call, []| {
+            // The closure returns `true` to end the listing: when the buffer is full, or the request is abandoned.
             let listed = fs.list((ids, ino, fh), offset, false, |entry| {
                 let kind = convert::file_type(entry.kind);
                 let name = OsStr::from_bytes(entry.name);

@@ -53,12 +53,14 @@ impl FuseFs {
         let part =
             CachedPart { range: write.offset..write.offset + data.len() as u64, page_size: page_size() };
         let is_split = is_cached && part.may_have_rest();
-        if self.client.append_part(file, data, is_split.then_some(REST_WAIT))? == write.offset {
+        let appended_at = self.client.append_part(file, data, is_split.then_some(REST_WAIT))?;
+        if appended_at == write.offset {
             return Ok(());
         }
         if is_cached && !part.is_within_page() {
-            // Readers would find the data there as soon as the length rises. Before the append, a reader could refill the
-            // old last page with its padding.
+            // The kernel has cached the data at the wrong offset, where readers would find it as soon as the length
+            // rises. The pages are dropped only after the append, because before it a reader could refill the old last
+            // page with its padding.
             self.coherence().drop_during_write(inode, part.completed_pages());
         }
         self.kernel.invalidate_attributes(inode);

@@ -20,7 +20,8 @@ const PAGE_MASK: u64 = (1 << PAGE_BITS) - 1;
 /// The state of a backup mount.
 #[derive(Debug, Default)]
 pub(crate) struct Backup {
-    /// The original page of each page of inode numbers. A page has 16 million.
+    /// An object in a snapshot keeps the low `PAGE_BITS` bits of its original's number. The other bits are its *page*.
+    /// This maps each page that has been seen to the original one, which saves a request for each further object.
     pages: Mutex<BTreeMap<u64, u64>>,
 }
 
@@ -33,15 +34,16 @@ pub(crate) struct Original {
 
 impl Original {
     pub(crate) fn apply(this: Option<Self>, attr: FileAttr) -> FileAttr {
-        this.map_or(attr, |directory| FileAttr {
-            ino: INodeNo(directory.inode),
-            perm: directory.mode,
+        this.map_or(attr, |original| FileAttr {
+            ino: INodeNo(original.inode),
+            perm: original.mode,
             ..attr
         })
     }
 }
 
-/// The masters let an object with hidden privileges appear to have extended attributes.
+/// Whether the snapshot may hide set-ID bits or capabilities of an object. The masters clear `no_xattrs` for such a
+/// one.
 fn may_have_privileges(attr: &Attributes) -> bool {
     !attr.no_xattrs && attr.kind != FileKind::Directory
 }

@@ -19,6 +19,7 @@ pub(crate) struct Bypass(HashMap<InodeId, Handles>);
 
 #[derive(Debug, Default)]
 struct Handles {
+    /// The number of open handles.
     all: usize,
     /// Whether any handle has used the cache since the first was opened.
     has_cached: bool,
@@ -29,11 +30,11 @@ struct Handles {
 }
 
 impl Bypass {
-    /// Registers a new handle. `wants` is set for a write-only one. Returns whether it bypasses the cache.
-    pub(crate) fn open(&mut self, inode: InodeId, wants: bool) -> bool {
+    /// Registers a new handle, and returns whether it bypasses the cache. Only a write-only handle wants to.
+    pub(crate) fn open(&mut self, inode: InodeId, wants_bypass: bool) -> bool {
         let handles = self.0.entry(inode).or_default();
         handles.all += 1;
-        handles.has_cached |= !wants;
+        handles.has_cached |= !wants_bypass;
         !handles.has_cached
     }
 
@@ -42,6 +43,7 @@ impl Bypass {
         self.0.get(&inode).is_some_and(|handles| !handles.has_cached)
     }
 
+    /// Registers a direct write in flight. `growing_until` is given if the write may extend the file.
     pub(crate) fn begin_write(&mut self, inode: InodeId, range: Range<u64>, growing_until: Option<Duration>) {
         if let Some(handles) = self.0.get_mut(&inode) {
             handles.writing.push(range);

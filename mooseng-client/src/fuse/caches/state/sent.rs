@@ -25,7 +25,8 @@ impl Access {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum AccessChange {
     None,
-    /// Only replies that followed a raise have carried it.
+    /// Only replies that followed a raise of the kernel's length have carried it. The kernel discards those, so it
+    /// still has `before`.
     Unsent {
         before: Access,
     },
@@ -41,6 +42,7 @@ struct Summary {
     has_acl: bool,
 }
 
+/// What the last reply has told the kernel about an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Sent {
     /// `None` if nothing was sent, or if the record was lost.
@@ -108,7 +110,8 @@ impl Sent {
         self.access_change != AccessChange::None
     }
 
-    /// The same for the checks before which the kernel fetches no attributes.
+    /// Like `may_have_old_access`, for the checks that the kernel makes against its cached owner and group even after
+    /// the attributes were invalidated.
     pub(crate) fn may_have_old_owner(&self) -> bool {
         self.is_distrusted || self.may_have_old_access()
     }

@@ -29,7 +29,8 @@ impl Adapter {
         }
         self.0.serve(self.on(req, Plain("flush"), Kind::Flush, ino), reply, [], move |fs, call, []| {
             let unlocking = unlocking.unwrap_or_else(|| fs.lock_users.flush(inode, fh, owner));
-            // The client itself repeats the error of a close at the handle's next close or sync.
+            // `and` evaluates its argument in any case, so the unlocking is awaited even if the flush fails. The client
+            // itself repeats the error of a close at the handle's next close or sync.
             let flushed = fs
                 .files
                 .get_unchecked(fh)
@@ -65,7 +66,8 @@ impl Adapter {
             self.0.unreported.release(fh.0);
             return reply.ok();
         }
-        // No program waits for it, and an unanswered release takes a place in the kernel's background queue.
+        // The reply precedes the work: no program waits for a release, and an unanswered one takes a place in the
+        // kernel's background queue.
         reply.ok();
         self.0.serve(request, Sent, [], move |fs, _, []| fs.release(fh, flags));
     }

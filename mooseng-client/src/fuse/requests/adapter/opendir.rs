@@ -27,7 +27,8 @@ impl Adapter {
             );
         }
         let _guard = self.0.dispatcher.begin_request();
-        // The kernel would never ask again, but an export can begin to squash.
+        // After `ENOSYS` the kernel never sends `OPENDIR` again. An export can begin to squash and then needs the check
+        // above, so only a mount without one gives that reply.
         if self.0.features().kernel_leases && self.0.namespace.export().is_none() {
             // The kernel then opens directories by itself and caches their listings.
             return reply.error(Errno::ENOSYS);

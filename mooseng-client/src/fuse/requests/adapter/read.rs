@@ -42,6 +42,7 @@ impl Adapter {
             let result =
                 fs.files.get(handle).and_then(|file| Ok((fs.client.read(&file, offset, size)?, file)));
             let found = result.as_ref().map_or(0, |(data, _)| data.len() as u64);
+            // The rate limit was charged for the whole size, so the bytes that were not read are given back.
             fs.client.masters.throttle().refund(Resource::Read, size.saturating_sub(found));
             let (data, file) = match result {
                 Ok(read) => read,
@@ -57,7 +58,7 @@ impl Adapter {
         });
     }
 
-    /// Whether the kernel hides an error of a read into its cache.
+    /// Whether a read into the page cache is read-ahead, whose errors the kernel hides from programs.
     fn is_read_ahead(&self, file: INodeNo, range: &Range<u64>, flags: OpenFlags) -> bool {
         // A kernel that caches writes fills a folio before the mount sees the write.
         if self.0.features().writes_back && flags.acc_mode() != OpenAccMode::O_RDONLY {

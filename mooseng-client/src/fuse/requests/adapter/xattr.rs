@@ -186,6 +186,7 @@ impl Adapter {
     /// answers, because root in a container with a bind mount would otherwise see the names outside that.
     fn trace(&self, req: &Request, ino: INodeNo, cursor: &[u8], size: u32, reply: ReplyXattr) {
         let _guard = self.0.dispatcher.begin_request();
+        // The cursor is the end of the attribute's name, and has the form `RECORDING.FROM`.
         let numbers = str::from_utf8(cursor).ok().and_then(|text| text.split_once('.'));
         match numbers.and_then(|(recording, from)| recording.parse().ok().zip(from.parse().ok())) {
             None => reply.error(Errno::ENODATA),
@@ -195,6 +196,8 @@ impl Adapter {
         }
     }
 
+    /// Syncs the mount or one cell. The value of the attribute is `SYNCED`, or the message of the error. A query of the
+    /// size does not sync, and gets the longest length.
     fn sync(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         if size == 0 {
             return reply.size(control::VALUE_MAX as u32);
@@ -211,6 +214,7 @@ impl Adapter {
                     let message = error.to_string();
                     reply.data(&message.as_bytes()[..message.len().min(control::VALUE_MAX)]);
                 }
+                // The request was abandoned, so the error is kept for a later sync.
                 (Err(error), None) => router.unreported.keep(cell.map_or(Scope::Mount, Scope::Cell), error),
                 (Ok(()), None) => {}
             }
