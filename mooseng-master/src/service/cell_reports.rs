@@ -142,7 +142,7 @@ pub(crate) fn list(
     if request.current {
         root.must_serve_reads(now.mono)?;
     }
-    // An empty state must not pass for a cluster without cells.
+    // Before the bootstrap the state is empty, and the caller would mistake that for a cluster without cells.
     if state.settings().is_none() {
         return Err(Unready::Founding.into());
     }

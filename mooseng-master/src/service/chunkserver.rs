@@ -33,6 +33,7 @@ pub(super) fn heartbeat(
     at_most(request.fetching.len(), FETCHING_MAX, "fetching")?;
     let id = ServerId::from_raw(request.server);
     let is_known = cluster.registry.get(id).is_some();
+    // The server's batch of administrative actions is proposed for the event log, and acknowledged once it is there.
     let recorded = request.actions.filter(|batch| {
         is_known && audit.record_actions(groups.root_mut(), now, format!("server/{}/audit", id.raw()), batch)
     });
@@ -61,14 +62,16 @@ pub(super) fn heartbeat(
         server.door = Some(metrics.into());
     }
     let owes_report = server.owes_report();
-    let can_keep_more =
+    // A server that registered before the format version could store its location must register again to supply it.
+    let lacks_location =
         !server.has_placed && groups.root().state().format_version() >= FormatVersion::CLASSES;
-    let register_again = can_keep_more && groups.root().must_lead().is_ok();
+    let register_again = lacks_location && groups.root().must_lead().is_ok();
     if let Some(policy) = request.policy {
         registry.credentials.confirmed.insert(id, (policy.epoch, policy.number));
     }
     let takes_reports = leader && registry.admit_reports(id, now);
     registry.compare_probes(now);
+    // Servers probe each other with echo requests, which all of them answer only from this format version on.
     let all_echo = root.state().format_version() >= FormatVersion::RESILIENCE;
     let peers = if all_echo { registry.probe_peers(id, now) } else { Vec::new() };
     let masters = if leader || !root.is_removed() { master_addresses(root) } else { Vec::new() };

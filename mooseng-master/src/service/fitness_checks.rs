@@ -36,11 +36,12 @@ const POLLS_PER_REPORT: u64 = 4;
 /// The most clients in a report, for all cells together. Each takes 8 bytes.
 const REDIRECTED_MAX: usize = 16_384;
 
-/// It fills a jumbo frame.
+/// The message that tests whether the links between masters carry large packets. It fills a jumbo frame.
 static PADDING: [u8; 9216] = [0; 9216];
 
 impl Service {
-    /// Records a client's completed handshake. Like a request, that takes large packets and valid certificates.
+    /// Records a client's completed handshake. It counts as a request, because it too needs large packets and valid
+    /// certificates.
     pub(crate) fn record_handshake(&mut self, conn: ConnId, from: &Principal) {
         let Some(hash) = client_hash(from) else { return };
         let Some(judge) = self.cluster.fitness.judges.get_mut(&self.out.cell_of(conn)) else { return };
@@ -102,6 +103,7 @@ impl Service {
         }
         judge.follow(group.node().term(), group.node().leader(), now);
         judge.unreached.end_if_mended(|| group.state().session_table().sessions().len());
+        // Another master has received this one's padding, so its large packets arrive again.
         if reports.iter().any(|(from, report)| from != own && report.padded_by.contains(&own.raw())) {
             judge.loses_entries = false;
         }
@@ -155,8 +157,8 @@ impl Cluster {
         up.filter_map(|(_, server)| self.versions.address(server.conn?)).collect()
     }
 
-    /// Returns by how much this master's clock is wrong, if it is wrong enough to refuse certificates. Nodes renew theirs
-    /// while two thirds of the lifetime remain.
+    /// Returns by how much this master's clock is wrong, or zero unless it is wrong enough to refuse certificates.
+    /// Nodes renew theirs while two thirds of the lifetime remain, so only a larger error makes one look expired.
     fn clock_error(&self, root: &Group, now: Now) -> Duration {
         let error = Duration::from_nanos(root.agreed(now).wall.raw().abs_diff(now.wall.raw()));
         let uses_certificates = root.state().access().security().mode != TlsMode::Off;
@@ -249,6 +251,7 @@ fn contact_of(kind: u16) -> Contact {
         | pb::AcknowledgeForgetRequest::KIND
         | pb::FollowerReadRequest::KIND
         | pb::GetExportRequest::KIND => Contact::KeepAlive,
+        // This is the range of the namespace requests.
         0x0100..=0x01ff => Contact::Request,
         _ => Contact::KeepAlive,
     }

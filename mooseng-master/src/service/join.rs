@@ -65,6 +65,7 @@ pub(super) fn dispatch(
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 
+/// Checks the `export` of a new token: 0 for none, `GATEWAY_TOKEN` for an S3 gateway, or the id of an export.
 fn check_export(state: &MetaState, export: u32) -> Result<(), CallError> {
     match export {
         0 => Ok(()),
@@ -184,7 +185,7 @@ pub(super) fn reply(
         name: member.name.clone(),
         address: member.address.clone(),
     };
-    // A master could derive the key.
+    // A token for a master also yields the gateway key, since a master could derive that from the cluster key anyway.
     let allows_gateway = token.export == s3::GATEWAY_TOKEN || application.token.roles.has(Role::Master);
     let gateway_key =
         if allows_gateway { cluster.registry.credentials.cluster_key().map(s3::gateway_key) } else { None };
@@ -246,6 +247,7 @@ fn redemption(
         group.state().access().join_token(id).filter(|token| token.roles == application.token.roles.bits());
     let token = token.ok_or_else(|| refusal(FsError::NotFound))?;
     let is_master = application.wanted.has(Role::Master) && !application.renews;
+    // A retry needs no second record, unless it asks for a master and the earlier use reserved no number (0).
     if admit(&token, &application.node_key, now.wall)?.is_some_and(|used| used.master > 0 || !is_master) {
         return Ok((token, None));
     }

@@ -53,7 +53,7 @@ impl Locator<'_> {
         // After a restore, a reader would take a chunk for lost that repair may yet find.
         let inspector = self.inspector();
         if located.iter().any(|(_, chunk, row)| may_be_found(inspector, *chunk, row)) {
-            // The clients of all releases repeat the request.
+            // No lease is involved: this error is used because the clients of all releases repeat the request after it.
             return Err(FsError::LeaseHeld.into());
         }
 
@@ -133,7 +133,8 @@ impl Locator<'_> {
         row: &ChunkRow,
     ) -> Result<Ranked, CallError> {
         let registry = &self.cluster.registry;
-        // A reader whose location is unknown avoids slow servers too.
+        // Only the ranking by distance puts slow servers last, so if there is one, a reader whose location is unknown
+        // gets an empty location.
         let is_slow = |(server, _)| registry.get(server).is_some_and(|server| server.is_slow());
         let nowhere = &Place { region: "", rack: "", host: "" };
         let reader = reader.or_else(|| row.layout.replicas(chunk).any(is_slow).then_some(nowhere));

@@ -185,8 +185,8 @@ impl Placer<'_> {
         full: &[u32],
         now: Duration,
     ) -> Result<(), CallError> {
-        // The missing heartbeats arrive soon, whereas too few copies, wrong placement or a no-space error would be
-        // permanent.
+        // A master that has just started has not heard all servers yet. Their heartbeats arrive soon, whereas too few
+        // copies, a wrong placement or a no-space error would be permanent.
         let meets_goal = choice.missing.is_empty() && choice.placed.iter().all(|placed| placed.is_right);
         if !meets_goal && self.cluster.is_young(now) && self.cluster.registry.awaits(failed) {
             let message = "some chunkservers have not contacted this master yet".into();
@@ -231,7 +231,8 @@ impl Placer<'_> {
             return false;
         }
         if self.ledger.holds_deletions {
-            // A new leader holds them only until it has begun its timeline.
+            // No space is freed while deletions are held. The wait is worthwhile only under a new leader, which holds
+            // them just until it has begun its timeline.
             return self.ledger.awaits_timeline;
         }
         self.awaits_orphans(state, Some(at.0), now) || self.space().awaits_deletions(state, at.0, now)
@@ -297,6 +298,7 @@ impl Placer<'_> {
         let Some((_, chunk, row)) = located.first() else { return false };
 
         let at = (lease.inode, lease.index);
+        // The request waits either for a private copy of the patch, or for an erasure-coded chunk to be decoded.
         let lacks_space = if state.shared_chunks().needs_copy(at) {
             if state.cuts().awaits_clone(at, false)
                 || state.shared_chunks().pending_copy(at).is_some()
@@ -316,7 +318,8 @@ impl Placer<'_> {
     }
 }
 
-/// Whether the next lease of a chunk is that of a new patch over it. Without servers, a mirror's round yields instead.
+/// Whether the next lease of a chunk is that of a new patch over it. A patch needs servers: without any, the writer of
+/// a chunk that a mirror's round has pinned waits for a clone or for the end of that round instead.
 fn needs_patch(state: &MetaState, chunk: ChunkId, row: &ChunkRow, has_servers: bool) -> bool {
     row.layout.code().is_some() && row.lease.is_none()
         || state.shared_chunks().is_immutable(chunk, row)
@@ -388,7 +391,8 @@ fn shard_layout(
     }
     let is_whole_rows = piece_bytes > 0 && u64::from(piece_bytes).is_multiple_of(code.row_bytes());
     // If parity belongs on different servers, the shards are placed when the chunk is encoded.
-    let is_uniform = goal.shard_group(1).1.len() == usize::from(code.shards());
+    let (_, like_first) = goal.shard_group(1);
+    let is_uniform = like_first.len() == usize::from(code.shards());
     if !is_whole_rows || !is_uniform {
         return None;
     }

@@ -62,6 +62,7 @@ pub(super) fn from_wire(role: Option<pb::CellRole>) -> Option<RoleReport> {
             pb::RoleStage::Yielding => RoleStage::Yielding,
             pb::RoleStage::Preserving => RoleStage::Preserving,
         },
+        // The wire has 0, the number of the root cell, for no successor.
         successor: Some(read_cell(reported.successor).ok()?).filter(|cell| *cell != CellId::ROOT),
         attempt: reported.attempt,
         is_complete: reported.has_data,
@@ -70,6 +71,7 @@ pub(super) fn from_wire(role: Option<pb::CellRole>) -> Option<RoleReport> {
     let bases = reported.bases.iter().map(|base| Some((read_cell(base.cell).ok()?, base.snapshot)));
     Some(RoleReport {
         state,
+        // `to_wire` sends `Role::NONE` only for a member of a shared directory.
         is_member: state.role == Role::NONE,
         has_own_files: reported.has_own_files,
         bases: bases.collect::<Option<_>>()?,

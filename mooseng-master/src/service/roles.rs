@@ -137,6 +137,7 @@ pub(super) fn prompt_successor(messages: &mut CellMessages, group: &Group) {
     for successor in own.successor.into_iter().chain(peers) {
         let base =
             group.state().cuts().snapshots().subscriber(successor).and_then(|subscriber| subscriber.base);
+        // The call is made for its effect: it prompts a subscriber that lacks the present state.
         has_shipped(messages, group, successor, base.map_or(0, SnapshotId::raw) + 1);
     }
 }

@@ -46,11 +46,11 @@ pub enum ScanResult {
     Trash(Vec<TrashEntry>),
 }
 
-/// A result with what the released type cannot hold.
+/// A `ScanResult` together with the data that cannot be added to that public type without breaking its API.
 #[derive(Debug)]
 pub(crate) struct ScanOutput {
     result: ScanResult,
-    /// One for each deleted object, or none.
+    /// Who deleted each object of a trash listing, in the same order. It may be empty.
     deleters: Vec<Author>,
 }
 
@@ -90,6 +90,7 @@ impl Scan {
             Self::Check => ScanResult::Checked(check_view(view, cell)?).into(),
             Self::Names(inodes) => ScanResult::Names(names_in_view(view, cell, inodes)?).into(),
             Self::Trash(from) => {
+                // One more object is read than a reply holds, to tell where the next page begins.
                 let (trashed, deleters) =
                     deletions_in_view(view, cell, *from, TRASHED_MAX + 1)?.into_iter().unzip();
                 ScanOutput { result: ScanResult::Trash(trashed), deleters }

@@ -26,7 +26,8 @@ pub(super) struct Screen<'a> {
 }
 
 impl Screen<'_> {
-    /// Whether the client may name an inode: it sees the object, or is about to create it.
+    /// Whether the client may name an inode: it sees the object, or is about to create it. An existing object that it
+    /// may not name is recorded in `hidden`.
     pub(super) fn admits(&self, raw: u64) -> bool {
         let inode = InodeId::from_raw(raw);
         let is_admitted = self.view.sees(inode) || self.view.has_reserved(inode);
@@ -135,7 +136,8 @@ pub(crate) struct ConfinedClient {
 impl ConfinedClient {
     pub(super) fn screen<'a>(&self, state: &'a MetaState, named: Option<SessionId>) -> Screen<'a> {
         let session = named.or_else(|| state.session_table().session_of(&self.client?));
-        // A new leader's copy of the exports may be older than its predecessor's.
+        // A new leader's copy of the exports may be older than its predecessor's, so the confinement stored with the
+        // session applies if it is newer.
         let stored = session.and_then(|session| state.session_table().confinement(session));
         let confinement = stored
             .filter(|stored| stored.generation > self.confinement.generation)
@@ -148,7 +150,8 @@ impl ConfinedClient {
         }
     }
 
-    /// Returns the open session that a request names, and refuses another client's.
+    /// Returns the open session that a request names, and refuses another client's. Returns `None` if the request names
+    /// no session (0), or one that has ended.
     pub(super) fn own_session(&self, state: &MetaState, raw: u64) -> Result<Option<SessionId>, CallError> {
         let session = SessionId::from_raw(raw);
         let is_own = |client: ClientId| {

@@ -158,6 +158,7 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> schema::CopyChunk {
         encoding: if replica.is_full_copy() { None } else { encoding(&source) },
         ..Default::default()
     };
+    // For a replica that is computed from other data: `version` is that of the data to read, not of the result.
     let made = |version: ChunkVersion, code: Code| schema::CopyChunk {
         token: token(version),
         made_of: version.raw(),

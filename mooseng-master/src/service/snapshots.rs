@@ -58,8 +58,9 @@ pub(crate) struct SnapshotWork {
     /// The new snapshots of trees whose absence some clients may still cache.
     pub(super) unseen: BTreeMap<u64, Waits>,
     stalls: Stalls,
-    /// When the schedules and the patches are examined next, and the last patch that was.
+    /// When the schedules and the patches are examined next.
     trees_due: Duration,
+    /// The last patch that was examined for a merge. The next review continues after it.
     merged_to: Option<mooseng_meta::ExtentId>,
     /// By subscriber, until it completes a round.
     pub(super) abandonments: BTreeMap<CellId, Abandonment>,
@@ -186,18 +187,19 @@ impl SnapshotHandler<'_> {
                     .filter_map(|blocker| Some((blocker.chunk, state.chunk(blocker.chunk)?.committed)));
                 stalled = self.work.stalls.turn(now, session_timeout, held);
             }
-            let (passed, awaited): (Vec<_>, Vec<_>) =
+            // The cut does not wait for stalled leases, whose holders make no progress. They are still recalled.
+            let (skipped, awaited): (Vec<_>, Vec<_>) =
                 blockers.into_iter().partition(|blocker| stalled.contains(&blocker.chunk));
             let recalled = cutter.turn(now, group.rtt_max(), &awaited);
             for LeaseConflict { inode, index, holder } in
-                recalled.into_iter().chain(passed.iter().map(|blocker| blocker.lease))
+                recalled.into_iter().chain(skipped.iter().map(|blocker| blocker.lease))
             {
                 if !self.recaller.sessions.is_lapsed(holder) {
                     self.recaller.recalls.request(Recalled::Chunk { inode, index }, holder, now);
                 }
             }
         }
-        let releases = (was_holding && !cutter.is_holding()) || cutter.has_exemptions();
+        let frees_writers = (was_holding && !cutter.is_holding()) || cutter.has_exemptions();
         if let Some(subscribers) = cutter.take_proposal(now) {
             let with_base = |cell| {
                 (cell, state.cuts().snapshots().subscriber(cell).and_then(|subscriber| subscriber.base))
@@ -212,7 +214,7 @@ impl SnapshotHandler<'_> {
             propose(group, cut);
         }
         self.recaller.send_recalls(now);
-        if releases {
+        if frees_writers {
             self.release_writers(group, now);
         }
     }
@@ -223,7 +225,8 @@ impl SnapshotHandler<'_> {
             .leases_moved(group, LeaseChanges::Any, now);
     }
 
-    /// Enforces the budget, and finds the clones and pins that no waiting writer leads to.
+    /// Abandons the snapshots that exceed their budget. Also resumes the pending clones and sweeps the pins, which no
+    /// waiting writer may be left to trigger.
     fn review_snapshots(&mut self, group: &mut Group, now: Duration) {
         let work = &mut *self.work;
         if work.is_clean || now < work.review_at {

@@ -19,7 +19,7 @@ use crate::repair::{Availabilities, Availability};
 pub(super) const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long after its last heartbeat writers wait for a server with space, if the others are full. It covers a reboot.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
-/// The most unlinked or trashed files, and the most dead chunks, that one such request looks at.
+/// The most unlinked or trashed files, and the most dead chunks, that are examined for a request that finds no space.
 pub(super) const EXAMINED_MAX: usize = 256;
 
 /// How the space of the trash counts.
@@ -37,7 +37,8 @@ fn goal_of(class: Option<&StorageClass>) -> Goal {
     }
 }
 
-/// Returns the copies that [`Space::placeable`] counts.
+/// Places a new chunk of the class on the servers that `is_usable` accepts, as if all were idle and had space.
+/// [`Space::placeable`] counts these copies.
 pub(super) fn place_idle(
     registry: &Registry,
     state: &MetaState,
@@ -135,14 +136,14 @@ impl Space<'_> {
             let listed = dead.iter().flat_map(|(_, replicas)| replicas).filter(|(holder, _)| *holder == id);
             let sent = server.deleting.iter().take(EXAMINED_MAX);
             server.is_up(now)
-                && (server.is_freeing || listed.map(|(_, server)| server).chain(sent).any(is_due))
+                && (server.is_freeing || listed.map(|(_, replica)| replica).chain(sent).any(is_due))
         };
         let servers = self.cluster.registry.of_cell(state);
         servers.filter(|(id, server)| is_freeing(*id, server)).map(|(id, _)| id).collect()
     }
 
-    /// Returns the running servers on which deletions would make room for a file. Its writer has found the `full` servers
-    /// so, whatever they last reported.
+    /// Returns the running servers on which deletions would make room for a file. The servers in `full` have refused
+    /// its writer, and count whatever space they last reported.
     pub(super) fn short_of_space(
         &self,
         state: &MetaState,
@@ -168,7 +169,8 @@ impl Space<'_> {
         self.placeable(state, class, |id, _| id == server) > 0
     }
 
-    /// Returns at least the bytes that the trash of all cells takes on the chunkservers. It is exact only for a small trash.
+    /// Returns an upper bound on the bytes that the trash of all cells takes on the chunkservers. It is `u64::MAX`
+    /// unless this cell's trash is small and no other cell can have one.
     fn trash_bytes_max(&self, state: &MetaState) -> u64 {
         let has_retention = || state.goals().classes().iter().any(|(_, class)| class.trash_retention_s > 0);
         let objects = state.namespace().trash_from(TrashPosition::FIRST, EXAMINED_MAX);

@@ -167,7 +167,8 @@ impl Timelines {
         let is_held = self.holds_deletions(group, now);
         let start = self.due_start(cluster, group, now);
         let check = self.starts.entry(group.cell()).or_default();
-        if !std::mem::replace(&mut check.has_warned, is_held) && is_held {
+        let had_warned = std::mem::replace(&mut check.has_warned, is_held);
+        if is_held && !had_warned {
             tracing::error!(
                 cell = %group.cell(),
                 "the metadata was restored or force-recovered, and may be behind the chunkservers; nothing is deleted until you run `mooseng cluster confirm-restore`"
@@ -220,6 +221,7 @@ impl Timelines {
             }
             _ => is_served,
         };
+        // An entry that was already in the log at the start shows nothing: it may come from the backup.
         start.is_running |= shows_running && start.recovered_index.is_some_and(|last| index > last);
     }
 }

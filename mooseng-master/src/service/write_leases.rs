@@ -117,7 +117,8 @@ impl Parking<'_> {
         }
     }
 
-    /// Recalls the lease that blocks a request, or has the erasure-coded chunk decoded into full copies.
+    /// Recalls the lease that blocks a request. A conflict whose holder is `NO_SESSION` has no lease to recall; if its
+    /// cause is an erasure-coded chunk, that is decoded into full copies.
     pub(super) fn recall_blocking(&mut self, state: &MetaState, lease: LeaseConflict, now: Duration) {
         if lease.holder != NO_SESSION {
             return self.recaller.recall(state, lease.inode, lease.index, now);

@@ -67,7 +67,7 @@ fn list(
         if request.name.is_empty() { state.goals().classes() } else { vec![find(state, &request.name)?] };
     let status = |(id, class): &(ClassId, StorageClass)| {
         let mut status = status(cluster, state, now, Some(*id), class);
-        // The last reports suffice for display.
+        // The objects in other cells are added from their latest reports, which may be old: that suffices for display.
         let cells = state
             .cell_map()
             .cells
@@ -239,6 +239,7 @@ fn set(group: &Group, request: pb::SetClassRequest) -> Result<Action, CallError>
     let (id, class) = match find(state, &request.name) {
         Ok(found) => found,
         Err(unknown) => {
+            // The name of a derived class spells out its definition. That definition may equal an existing class.
             let class = derived::define(&request.name, |base| Some(state.goals().class_named(base)?.1))
                 .ok_or(unknown)?;
             let Some(base) = state.goals().class_named(&class.name) else {
@@ -247,7 +248,7 @@ fn set(group: &Group, request: pb::SetClassRequest) -> Result<Action, CallError>
             base
         }
     };
-    // Other cells confine the goals to their own region.
+    // Only the root cell spans regions. Other cells confine the goals to their own region.
     if group.cell() == mooseng_types::CellId::ROOT {
         must_survive_regions(group.state(), &class)?;
     }

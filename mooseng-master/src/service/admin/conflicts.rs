@@ -15,11 +15,11 @@ use crate::group::Group;
 use crate::service::action::{Action, Context, respond};
 use crate::service::decoding::{at_most, rejected};
 
-/// The conflicts that one request examines.
+/// The most conflicts that one request examines.
 const PAGE_MAX: usize = 256;
 /// A reply ends once it has this size.
 const PAGE_BYTES: usize = 256 << 10;
-/// The versions that one request discards.
+/// The most versions that one request discards.
 const DISCARD_MAX: usize = 1024;
 
 fn member_state(group: &Group, now: Duration) -> Result<&MetaState, CallError> {
@@ -78,6 +78,7 @@ fn page(state: &MetaState, request: &pb::ListConflictsRequest) -> Result<pb::Lis
     Ok(reply)
 }
 
+/// Decodes the `next` of an earlier page: the hash of the parent's path, followed by the name.
 fn parse_cursor(cursor: &[u8]) -> Option<PathKey> {
     let (parent, name) = cursor.split_first_chunk()?;
     Some(PathKey { parent: PathHash(*parent), name: FileName::parse(name).ok()? })

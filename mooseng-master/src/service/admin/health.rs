@@ -137,6 +137,7 @@ pub(crate) fn list_chunks(
     let elsewhere = |cell| rejected(format!("it is in {cell}: select that cell with --cell"));
     let state = group.state();
     let mut indexes = Vec::new();
+    // The request selects one chunk (`only`), the chunks of one file (`inode`), or those in a condition. 0 means unset.
     let wanted: Vec<ChunkId> = if request.only != 0 && only.cell() != group.cell() {
         return elsewhere(only.cell());
     } else if request.only != 0 {
@@ -150,17 +151,18 @@ pub(crate) fn list_chunks(
     } else {
         cell.ledger.by_condition(condition, Some(after)).take(limit).collect()
     };
-    let named = wanted.len();
+    let wanted_count = wanted.len();
     let inspector = Inspector::new(state, &view.cluster.registry, &cell.ledger, now.wall, now.mono);
     let placed = |(position, chunk): (usize, ChunkId)| {
         let mut status = status(inspector, chunk)?;
+        // A shared chunk has several positions. The one in the requested file is shown, if there is such a file.
         if let Some(row) = state.chunk(chunk).filter(ChunkRow::is_shared) {
-            let at = match indexes.get(position) {
+            let (file, index) = match indexes.get(position) {
                 Some((index, _)) => (inode, *index),
                 None => state.shared_chunks().shown_position(chunk, &row),
             };
-            status.inode = at.0.raw();
-            status.index = at.1.raw();
+            status.inode = file.raw();
+            status.index = index.raw();
         }
         if request.inode != 0 {
             keep_own_copies(&mut status, inspector, inode);
@@ -172,10 +174,11 @@ pub(crate) fn list_chunks(
         return rejected(format!("no file has {only}"));
     }
     // Some chunks may have been deleted since they were listed. The caller resumes after the last one returned.
-    respond(&pb::ListChunksReply { end: request.only != 0 || named < limit || chunks.is_empty(), chunks })
+    respond(&pb::ListChunksReply { end: request.only != 0 || wanted_count < limit || chunks.is_empty(), chunks })
 }
 
-/// Leaves out the copies that a chunk has only for its other holders, once the file has all of its own.
+/// A shared chunk has copies for the classes of all files that hold it. Once it has all that the class of `file` asks
+/// for, this leaves the other copies out of its status.
 fn keep_own_copies(status: &mut pb::ChunkStatus, inspector: Inspector<'_>, file: InodeId) {
     let good = status.copies.iter().filter(|copy| copy.counted && copy.part == 0 && copy.state == "good");
     let good: Vec<ServerId> = good.map(|copy| ServerId::from_raw(copy.server)).collect();
@@ -254,6 +257,8 @@ fn described(chunk: ChunkId, row: &ChunkRow, tally: Option<Tally>) -> pb::ChunkS
     }
 }
 
+/// Describes one replica. `index` is that of a shard, or 0 for a full copy. `listed` says whether the chunk's row has
+/// it.
 fn place(server: ServerId, index: u8, state: CopyState, listed: bool) -> pb::CopyPlace {
     let name = match state {
         CopyState::Good { .. } => "good",

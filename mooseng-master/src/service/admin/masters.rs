@@ -15,9 +15,8 @@ use crate::service::binding::members_of;
 use crate::service::cluster::Cluster;
 use crate::service::decoding::rejected;
 
-/// Admits a master as a learner: to the root group one with a pending join request, to another cell one of the root
-/// group. It is promoted to voter automatically, unless it is to
-/// stay a learner.
+/// Admits a master as a learner. For the root group, the master must have asked to join; for any other cell, it must be
+/// in the root group already. It is promoted to voter automatically, unless it is to stay a learner.
 pub(crate) fn add_master(
     groups: &Groups,
     group: &Group,
@@ -133,6 +132,7 @@ fn is_named(word: &str, name: &str, id: MasterId) -> bool {
 fn find<'a>(group: &'a Group, master: &str) -> Result<&'a Member, CallError> {
     let named = |member: &&Member| is_named(master, &member.name, member.id);
     let found: Vec<&Member> = group.members().members.iter().filter(named).collect();
+    // Several incarnations of one master share a number, so only different numbers make the name ambiguous.
     if found.windows(2).any(|pair| pair[0].id.number() != pair[1].id.number()) {
         return rejected(format!("{master} names several masters: give a number as id:N"));
     }

@@ -32,7 +32,8 @@ pub(super) fn is_at(state: &MetaState, directory: InodeId, path: &[u8]) -> bool 
         == Some(directory)
 }
 
-/// Returns the directory at a path from `top`, or the wait for clients' delegated operations.
+/// Returns the directory at a path from `top`. The inner `Err` is no failure: it is the action that makes the request
+/// wait until clients have sent their delegated operations on that path.
 pub(crate) fn directory_at(
     leases: &mut LeaseTable,
     state: &MetaState,
@@ -46,7 +47,8 @@ pub(crate) fn directory_at(
     if access.must_wait() {
         return Ok(Err(access.wait()));
     }
-    match found?.0 {
+    let (reached, _) = found?;
+    match reached {
         junction if state.cell_map().junction_at(junction).is_some() => {
             rejected("the directory is in another cell: send the request there".into())
         }
@@ -134,7 +136,8 @@ pub(crate) fn get(
     reply((group, sessions), now, accounts)
 }
 
-/// Returns the quotas for the health report. A mirror would repeat those of its primary.
+/// Returns the quotas for the health report. A read-only cell returns none, since a mirror would repeat those of its
+/// primary.
 pub(super) fn near_limit(group: &Group, now: Now) -> Vec<pb::QuotaStatus> {
     let state = group.state();
     let accounts =
@@ -152,8 +155,10 @@ pub(crate) fn set(
     let state = group.state();
     require_quotas(state)?;
     match quota::account(request.account)? {
-        Account::Directory(_) => directory_at(leases, state, now, state.cell().root(), &request.path)?
-            .map_or_else(Ok, |directory| set_for(group, now, Account::Directory(directory), request)),
+        Account::Directory(_) => match directory_at(leases, state, now, state.cell().root(), &request.path)? {
+            Ok(directory) => set_for(group, now, Account::Directory(directory), request),
+            Err(wait) => Ok(wait),
+        },
         account => set_for(group, now, account, request),
     }
 }

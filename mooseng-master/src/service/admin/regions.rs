@@ -58,7 +58,8 @@ fn change(
         let new = Regions { state: state.clone(), ..old.clone() };
         Ok::<_, CallError>((RegionCommand::SetState { generation, state }, new, vec![note]))
     };
-    let (command, new, notes) = match (&request.failover, &request.failback, change == Change::default()) {
+    let keeps_layout = change == Change::default();
+    let (command, new, notes) = match (&request.failover, &request.failback, keeps_layout) {
         (Some(region), None, true) => set_state(
             layout::failover(old, region, &census),
             format!("writes may leave out region {region}"),
@@ -107,7 +108,8 @@ fn must_know_masters(group: &Group, now: Duration) -> Result<(), CallError> {
     }
 }
 
-/// Refuses regions across which a storage class in use could not be stored as it asks, unless that is so already.
+/// Refuses new regions that cannot fulfil a goal of a storage class in use. A goal that the current regions cannot
+/// fulfil either is no obstacle.
 fn check_classes(state: &MetaState, new: &Regions) -> Result<(), CallError> {
     for (_, class) in
         state.goals().classes().iter().filter(|(id, _)| state.goals().objects_of(*id) != Some(0))
@@ -214,11 +216,8 @@ pub(crate) fn removal_warning(
     }
     let mut census = census(cluster, group, now);
     census.nodes.get_mut(region_of(group, member, now))?.voters -= 1;
-    let region = census
-        .indispensable()
-        .0
-        .into_iter()
-        .find(|region| group.state().regions().layout.get(region).is_some())?;
+    let (indispensable, _) = census.indispensable();
+    let region = indispensable.into_iter().find(|region| group.state().regions().layout.get(region).is_some())?;
     Some(format!("; the loss of region {region} would then leave no majority"))
 }
 

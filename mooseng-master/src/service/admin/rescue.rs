@@ -132,7 +132,8 @@ fn choose(
     })
 }
 
-/// Refuses a stale copy, which a round would ship over the good one of another cell, and points to that cell.
+/// Adjusts the choice for a cell that ships rounds to others, which may have a good copy. A stale copy is refused,
+/// because a round would ship it over the good one. Advice to use a backup also points to the other cells.
 fn defer_to_replicas(choice: Result<(ServerId, CopyState), String>) -> Result<(ServerId, CopyState), String> {
     const ADVICE: &str =
         "another region may have the chunk, which is then fetched again: see `mooseng cell list`";

@@ -40,6 +40,7 @@ pub(crate) fn dispatch(
     match kind {
         pb::CreateS3KeyRequest::KIND => {
             let key = plan(state, now, &decode(body)?)?;
+            // A repeated request finds the key that it has created.
             match keys.iter().find(|known| {
                 (known.id, known.export, known.uid, known.gid) == (key.id, key.export, key.uid, key.gid)
             }) {
@@ -52,7 +53,7 @@ pub(crate) fn dispatch(
         }
         pb::RevokeS3KeyRequest::KIND => {
             let id = decode::<pb::RevokeS3KeyRequest>(body)?.id;
-            // A repeated request finds no key.
+            // A repeated request finds the key gone, and must still succeed.
             match keys.iter().find(|key| key.id == id) {
                 Some(key) => set(*key, false, shown(state, key)),
                 None => respond(&pb::S3Key::default()),
@@ -79,6 +80,7 @@ pub(crate) fn dispatch(
     }
 }
 
+/// Builds the key that a request asks for. Its `since` is a placeholder for the number of the policy that will add it.
 fn plan(state: &MetaState, now: Now, request: &pb::CreateS3KeyRequest) -> Result<S3Key, CallError> {
     let find = || {
         Export::check_name(&request.export).or_else(|error| rejected(error.to_string()))?;

@@ -60,7 +60,7 @@ fn set_mode(
         return Err(CallError::Unavailable { message });
     }
     let warnings =
-        if mode == ServerMode::Draining { blocking_lease(cluster, groups, now, server) } else { Vec::new() };
+        if mode == ServerMode::Draining { drain_obstacles(cluster, groups, now, server) } else { Vec::new() };
     if !warnings.is_empty() && !request.force && !request.dry_run {
         let name = &known.name;
         return rejected(format!(
@@ -119,12 +119,12 @@ fn cells_that_need(
 }
 
 /// Returns the reasons why a server's copies cannot be moved elsewhere.
-fn blocking_lease(cluster: &Cluster, groups: &Groups, now: Now, server: ServerId) -> Vec<String> {
+fn drain_obstacles(cluster: &Cluster, groups: &Groups, now: Now, server: ServerId) -> Vec<String> {
     let all = cluster.registry.candidates(now.mono, &[]);
     let others = cluster.registry.candidates(now.mono, &[server]);
     let mut found = Vec::new();
     let state = groups.root().state();
-    // The objects of the default class are not counted.
+    // The objects of the default class are not counted (`None`), so it is always taken to be in use.
     let in_use =
         state.goals().classes().into_iter().filter(|(id, _)| state.goals().objects_of(*id) != Some(0));
     for (_, class) in in_use {
@@ -135,7 +135,7 @@ fn blocking_lease(cluster: &Cluster, groups: &Groups, now: Now, server: ServerId
     }
     let Some(known) = cluster.registry.get(server) else { return found };
     found.extend(cells_that_need(cluster, groups, now.mono, server, known));
-    // Other data on its disks is not moved.
+    // The used space includes data that is not ours and will not move, so it is capped at a whole chunk per copy.
     let most = copies_on(cluster, groups, server).saturating_mul(CHUNK_SIZE);
     let used = known.total_bytes().saturating_sub(known.free_bytes()).min(most);
     let free_space = others.iter().map(|other| other.free_bytes).fold(0, u64::saturating_add);
@@ -184,16 +184,20 @@ fn forget(
 /// tell only for a draining server, since their answer for any other could be outdated at once.
 pub(crate) fn is_empty(view: Overview<'_>, groups: &Groups, server: ServerId, now: Duration) -> Option<bool> {
     let map = groups.root().state().cell_map();
-    // The groups of the setting `cells` are not in the map.
+    // This loop covers the groups that are not in the map: the root group, and those of the setting `cells`.
     for group in
         groups.iter().filter(|group| map.cell(group.cell()).is_none() && !map.was_removed(group.cell()))
     {
+        // Only the cell's leader can answer for it.
         view.cells.led(group.cell())?;
         if !group.state().chunk_table().replicas_on(server, None, 1)?.is_empty() {
             return Some(false);
         }
     }
-    view.cluster.registry.get(server).filter(|known| map.is_empty() || known.mode == ServerMode::Draining)?;
+    let known = view.cluster.registry.get(server)?;
+    if !map.is_empty() && known.mode != ServerMode::Draining {
+        return None;
+    }
     view.inheritance
         .dependents(groups, now)
         .try_fold(true, |is_empty, dependent| Some(is_empty && dependent.ok()?.1.drained.contains(&server)))

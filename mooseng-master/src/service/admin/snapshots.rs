@@ -49,8 +49,10 @@ pub(crate) fn dispatch(
         }
         pb::SetScheduleRequest::KIND => {
             let request: pb::SetScheduleRequest = decode(body)?;
-            directory_at(&mut cell.leases, state, now, state.cell().root(), &request.path)?
-                .map_or_else(Ok, |root| set_schedule(state, now.wall, root, &request))
+            match directory_at(&mut cell.leases, state, now, state.cell().root(), &request.path)? {
+                Ok(root) => set_schedule(state, now.wall, root, &request),
+                Err(wait) => Ok(wait),
+            }
         }
         pb::HoldSnapshotRequest::KIND => hold(cell, group, now, decode(body)?),
         pb::RemoveSnapshotRequest::KIND => match decode::<pb::RemoveSnapshotRequest>(body)?.number {
@@ -125,7 +127,8 @@ pub(crate) fn create(
     let name = FileName::parse(&request.name)
         .or_else(|_| rejected("a snapshot's name has 1 to 255 bytes, no slash, and is not . or ..".into()))?;
     if request.backups_kept > 0 && (state.cells().is_read_only() || state.is_shared()) {
-        // The primary's snapshot keeps the files, or the other members do.
+        // The request is part of a backup, which needs no snapshot here: the primary's snapshot keeps the files of a
+        // mirror, and the other members keep those of a shared directory.
         return respond(&pb::CreateSnapshotReply { is_taken: true, ..Default::default() });
     }
     let origin = if request.backups_kept > 0 { Origin::Backup(request.backups_kept) } else { Origin::Manual };
@@ -207,7 +210,8 @@ pub(super) fn request_snapshot(
         other => Err(other.into()),
     })?;
 
-    // After a restore, a snapshot would keep the chunks that the search is about to replace.
+    // After a restore of the metadata, repair searches the chunkservers for the current chunks. A snapshot taken
+    // meanwhile would keep the chunks that the search is about to replace.
     let ledger = &cell.ledger;
     let is_searching =
         ledger.holds_deletions && !(ledger.has_reports && ledger.is_complete() && ledger.sought.is_empty());
@@ -223,6 +227,8 @@ pub(super) fn request_snapshot(
     Ok(reply)
 }
 
+/// Takes, renews or releases a temporary snapshot. Such a snapshot expires unless its holder keeps repeating the
+/// request.
 fn hold(
     cell: &mut CellState,
     group: &Group,
@@ -247,6 +253,7 @@ fn hold(
     }
     require_visible(state, &new)?;
     let reply = request_snapshot(cell, state, now, new, Mode::of(request.dry_run))?;
+    // A renewal costs a log entry, so it is proposed only once a twentieth of the snapshot's lifetime has passed.
     match taken
         .filter(|(_, snapshot)| group.steady_time(now).seconds_since(snapshot.renewed) > TEMPORARY_S / 20)
     {
@@ -288,6 +295,7 @@ fn list(state: &MetaState, request: pb::ListSnapshotsRequest) -> Result<Action, 
         }
     };
     let later = state.trees().tree_snapshots().range((Excluded(request.after), Unbounded));
+    // Directory 0 stands for all directories.
     let wanted = later.filter(|(_, snapshot)| [0, snapshot.wanted.root.raw()].contains(&request.directory));
     respond(&pb::ListSnapshotsReply { snapshots: wanted.take(PAGE).map(status).collect() })
 }

@@ -17,7 +17,9 @@ const CLIENTS: (usize, u64) = (8, 3);
 #[derive(Debug)]
 struct Window {
     began: Duration,
+    /// The requests that got an event of their own.
     recorded: u64,
+    /// The others, which appear only in the window's summary.
     counted: u64,
 }
 
@@ -31,6 +33,7 @@ impl Bursts {
         let is_admin = role == Role::Admin;
         let (senders_max, mut recorded_max) = if is_admin { ADMINS } else { CLIENTS };
         let mut key = (is_admin, kind, actor.to_owned());
+        // Senders beyond the limit share one window, in which requests are only counted.
         if !self.0.contains_key(&key) && self.0.keys().filter(|key| key.0 == is_admin).count() >= senders_max
         {
             key.2 = format!("{role} (several)");
@@ -38,7 +41,11 @@ impl Bursts {
         }
         let window = self.0.entry(key).or_insert(Window { began: now, recorded: 0, counted: 0 });
         let is_recorded = window.recorded < recorded_max;
-        *if is_recorded { &mut window.recorded } else { &mut window.counted } += 1;
+        if is_recorded {
+            window.recorded += 1;
+        } else {
+            window.counted += 1;
+        }
         is_recorded
     }
 

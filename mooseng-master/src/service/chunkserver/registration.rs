@@ -38,6 +38,7 @@ pub(in crate::service) fn register(
     if let Some(row) = &known
         && let Some(refusal) = refusal(cluster, group, now, conn, row, &request)?
     {
+        // A server of an earlier release sends no instance and does not know the field `refusal`, so it gets an error.
         return match instance(&request) {
             Some(_) => respond(&schema::RegisterServerReply { server: 0, refusal }),
             None => rejected(refusal),
@@ -59,6 +60,7 @@ pub(in crate::service) fn register(
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 
+/// Returns the random number that tells a process from its clone; `None` for a server of an earlier release.
 fn instance(request: &schema::RegisterServerRequest) -> Option<u64> {
     (request.instance != 0).then_some(request.instance)
 }
@@ -76,10 +78,11 @@ fn refusal(
     let ServerRow { name, address, .. } = row;
     let Some(server) = cluster.registry.get_mut(row.server) else { return Ok(None) };
     let undecided = || CallError::Unavailable { message: format!("{name} may still run at {address}") };
+    // A master that has just started may not have heard the original yet, so it cannot accept a new address.
     let is_unheard = is_young && server.heard.is_none() && *address != request.address;
     match server.judge(Claim { address: request.address.clone(), instance: instance(request) }, conn, now) {
         Verdict::Granted if !is_unheard => Ok(None),
-        // Two masters could each take another process for the original.
+        // Only the leader refuses a clone, because two masters could each take a different process for the original.
         Verdict::Cloned if group.must_serve_reads(now).is_ok() => {
             tracing::error!(
                 clone = request.address,

@@ -24,7 +24,7 @@ const GATEWAY_TERM: Duration = Duration::from_secs(10);
 pub(crate) struct Daemons {
     /// This master's host name.
     pub(crate) host: String,
-    /// By role and number. Retiring a dead host needs them.
+    /// The daemons whose connections have closed, by role and number. They are needed to retire a dead host.
     departed: BTreeMap<(Role, u64), pb::DaemonInfo>,
     /// The URLs of the S3 gateways, and until when they are listed.
     gateways: BTreeMap<String, Duration>,
@@ -82,6 +82,7 @@ impl Cluster {
 
     /// Describes this master, and every daemon that has connected to it.
     pub(in crate::service) fn daemons(&self, root: &Group) -> Vec<pb::DaemonInfo> {
+        // A master is left out if the group has another incarnation under its number.
         let members = self.versions.masters().filter(|(id, _)| {
             root.members().by_number(id.number()).is_none() || root.members().get(*id).is_some()
         });

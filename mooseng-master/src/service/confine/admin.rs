@@ -49,13 +49,16 @@ pub(super) fn list_cells(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Act
     let reached: Vec<u32> =
         map.cells.iter().filter(|cell| is_reached(cell.cell)).map(|cell| cell.junction).collect();
     map.junctions.retain(|junction| reached.contains(&junction.id));
+    // Junction 0 marks the root cell, which is always listed.
     map.cells.retain(|cell| cell.junction == 0 || reached.contains(&cell.junction));
     for report in map.cells.iter_mut().filter_map(|cell| cell.report.as_mut()) {
         // These name other clients, whose names are their mount points.
         report.chunk_health = None;
         report.dependencies = None;
         // An export inside a cell shows no junction, and may not include the cell's root.
-        report.root.take_if(|_| export.cell != CellId::ROOT);
+        if export.cell != CellId::ROOT {
+            report.root = None;
+        }
     }
     let view = state.session_table().view(Confinement::of(export, CellId::ROOT, state), None);
     map.directories
@@ -128,6 +131,7 @@ impl Screened for pb::ListChunksRequest {
     }
 
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        // A confined client may ask about one chunk or one file. A list by condition would cover the whole cell.
         match *self {
             Self { only: 1.., .. } => screen.file_of(self.only).map(drop),
             Self { inode: 1.., .. } => {
@@ -179,7 +183,7 @@ impl Screened for schema::GetQuotasRequest {
         Ok(())
     }
 
-    /// The paths begin outside the export.
+    /// Clears the quotas' paths, because they begin at the cell's root and would reveal names outside the export.
     fn filter(&self, reply: &mut Self::Reply, _: &Screen<'_>) -> Option<ConfineCommand> {
         for quota in &mut reply.quotas {
             quota.path.clear();
@@ -238,7 +242,7 @@ impl Screened for schema::TreeJobRequest {
         screen.mask(&mut self.directory);
         match &mut self.task {
             Some(Task::Clone(clone)) => screen.mask(&mut clone.source_directory),
-            // It could read the snapshot of a directory above the export.
+            // A restore could read the snapshot of a directory above the export.
             Some(Task::Restore(_)) => return Err(FsError::NotPermitted.into()),
             Some(Task::Remove(_)) | None => {}
         }

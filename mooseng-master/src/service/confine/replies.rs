@@ -49,7 +49,9 @@ fn restrict(state: &MetaState, view: &View<'_>, context: &mut Context, response:
         (Context::Linked(directory), _) => mask(directory),
         (Context::EntryChange(change), _) => {
             let may_change = |directory: &InodeId| view.check_entries(*directory).is_ok();
-            change.delegate_to.take_if(|_| !change.directories.iter().all(may_change));
+            if change.delegate_to.is_some() && !change.directories.iter().all(may_change) {
+                change.delegate_to = None;
+            }
             change.directories.iter_mut().for_each(mask);
         }
         (Context::Creation(creation), Reply::Attr(attr)) => {
@@ -58,7 +60,8 @@ fn restrict(state: &MetaState, view: &View<'_>, context: &mut Context, response:
             creation.wants_entries &= is_owner && view.check_entries(creation.parent).is_ok();
             mask(&mut creation.parent);
         }
-        // Each reply to a grant or a reservation has new tokens.
+        // Each reply to a grant or a reservation carries new tokens, even a repeated one, so the permission is checked
+        // again.
         (_, response @ Reply::Grant(_)) => {
             if let Reply::Grant(grant) = &*response
                 && let Err(error) = view.check_write(grant.attr.inode)

@@ -19,6 +19,8 @@ use crate::service::screen::{Screened, is_denial};
 /// The most sessions of one export in a cell. It is twice the number of connections that a master accepts.
 const SESSIONS_MAX: usize = 8192;
 
+// `with_requests!` passes the table of all requests to this macro. A row that ends in `as operation` becomes an arm
+// that calls the function `operation`; the other rows yield nothing.
 macro_rules! screened {
     ($($kind:literal $request:ident $roles:tt => $reply:ident $(as $operation:ident)?,)*) => {
         /// Screens a request and passes it on. One that is neither an operation nor listed here is refused.
@@ -43,12 +45,14 @@ macro_rules! screened {
 
 mooseng_protocol::with_requests!(screened);
 
+/// Screens one request, passes it to the ordinary handler, and filters the outcome.
 fn operation<R: Screened>(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
     let mut request: R = decode(body)?;
     let state = call.leader()?.state();
     let named = call.confined.own_session(state, request.session())?;
     let screen = call.confined.screen(state, named);
     let confinement = *screen.view.confinement();
+    // The state checks changes against the confinement that it stores for the session, so that must be current first.
     if let Some(session) =
         screen.session.filter(|session| state.session_table().confinement(*session) != Some(confinement))
     {

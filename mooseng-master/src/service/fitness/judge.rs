@@ -11,7 +11,7 @@ use super::contacts::{ClientHash, Contact, Contacts, Machine};
 use super::reports::Reports;
 use super::unreached::Unreached;
 
-/// Fewer machines cannot depose a leader, so that one bad link never does.
+/// The fewest client machines that can depose a leader by failing to reach it. One bad link must never suffice.
 const WITNESSES_MIN: usize = 2;
 /// The shortest silence of a client that counts. It is less than the default session timeout.
 const SILENCE_MIN: Duration = Duration::from_secs(6);
@@ -80,7 +80,9 @@ pub(in crate::service) struct FitnessCheck {
     faulty_since: Option<Duration>,
     calm_since: Duration,
     doublings: u32,
+    /// The clients that failed to reach this master while it led, and have not reached it since.
     pub(in crate::service) unreached: Unreached,
+    /// Whether this master's log entries failed to arrive while it led, and no large packet of it has arrived since.
     pub(in crate::service) loses_entries: bool,
 }
 
@@ -198,7 +200,8 @@ impl FitnessCheck {
         seen.reports.of_cell(voter, self.cell).filter(|report| report.term == self.reign.0)
     }
 
-    /// Whether commits stall although a majority without the leader has idle logs. Slow disks would be busy.
+    /// Whether commits stall although followers that form a majority have idle logs. If their disks were slow, their
+    /// logs would be busy, so the leader's entries must be getting lost on the way.
     fn are_entries_lost(&self, seen: &Observation<'_>, now: Duration) -> bool {
         let is_idle =
             |voter: &&Voter| self.report_of(voter.id, seen).is_some_and(|report| report.awaits_entries);
@@ -206,7 +209,8 @@ impl FitnessCheck {
         self.stall.is_some_and(|(_, since)| now >= since + STALL_MAX) && 2 * idle > seen.voters.len() + 1
     }
 
-    /// Returns the clients that a voter keeps redirecting but that do not arrive, each with what is missing of it.
+    /// Returns the stranded clients of a voter: those that it keeps redirecting, but that do not arrive at this leader.
+    /// Each comes with the kind of contact that the leader misses.
     fn stranded_at(
         &self,
         voter: MasterId,

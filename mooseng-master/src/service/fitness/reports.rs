@@ -11,8 +11,8 @@ use crate::group::REPORT_STALE_AFTER;
 
 /// The most reports that are kept. No cluster has as many masters.
 const REPORTS_MAX: usize = 1024;
-/// How long most chunkservers must miss a master that is then cut off. They reconnect to each master by itself, after
-/// pauses of up to 3 s, and reports are a second old.
+/// A master counts as cut off once most chunkservers have failed to reach it for this long. A shorter gap is normal:
+/// they reconnect to each master separately, after pauses of up to 3 s, and reports are a second old.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
@@ -27,7 +27,8 @@ struct Received {
 #[derive(Debug, Default)]
 pub(in crate::service) struct Reports {
     received: BTreeMap<MasterId, Received>,
-    /// When the padding of each master last arrived.
+    /// When the padding of each master last arrived. Padding is a large message that tests whether a link carries large
+    /// packets.
     paddings: BTreeMap<MasterId, Duration>,
 }
 

@@ -18,8 +18,8 @@ const HEADROOM_BYTES: u64 = 1 << 30;
 /// Larger servers keep a fiftieth of their size as headroom, up to this.
 const HEADROOM_MAX_BYTES: u64 = 64 << 30;
 
-/// Whether a directory is not delegated: the masters may refuse changes of its entries if it leads to a cell, and a job
-/// changes them without a recall.
+/// Whether a directory must not be delegated. If it leads to a cell, the masters may refuse a change of its entries
+/// that the client has already made. If a job works on it, the job changes its entries without a recall.
 fn is_withheld(state: &MetaState, directory: InodeId) -> bool {
     let is_pinned = !state.cell_map().is_empty()
         && state.namespace().attributes(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED));
@@ -67,7 +67,8 @@ impl Delegator<'_> {
         CreatorRights { object, parent }
     }
 
-    /// Handles a change of entries. Returns whether all these directories are delegated to the session.
+    /// Delegates the directories of a change to the session that asks for them, and stops at the first that it cannot
+    /// have. Returns whether all are delegated.
     pub(crate) fn delegate_entries(&mut self, state: &MetaState, now: Duration, names: &EntryChange) -> bool {
         if state.cells().is_read_only() {
             return false;
@@ -123,7 +124,7 @@ impl Delegator<'_> {
             && (all_know || self.registry.has_ample_space(now))
     }
 
-    /// Renews the session's reservation if there is space. Returns its size.
+    /// Renews the session's reservation if there is space. Returns its size in bytes, or 0 if there is none.
     pub(crate) fn reserve(&mut self, state: &MetaState, session: SessionId, now: Duration) -> u64 {
         let mut classes = self.reservations.classes(session, now);
         if classes.is_empty() {

@@ -39,12 +39,14 @@ impl Locator<'_> {
                 token: self.cluster.tokens.for_reading_exactly(self.now, self.session, chunk, version),
                 ..Default::default()
             };
+        // The extent is a base chunk under zero or more patches, the lowest first. Each patch records the length of the
+        // layer beneath it, and `source.length` is that of the top layer.
         let length = source.patches.first().map_or(source.length, |patch| patch.below_length);
         let base = match &source.replicas {
             SourceReplicas::Copies(servers) => location(source.chunk, source.version, length, servers),
             SourceReplicas::Shards { code, shards } => {
                 let address =
-                    |index: u8| shards.iter().find(|shard| shard.1 == index).map(|shard| shard.0.clone());
+                    |index: u8| shards.iter().find(|(_, held)| *held == index).map(|(address, _)| address.clone());
                 let servers =
                     Vec::from_iter((1..=code.shards()).map(|index| address(index).unwrap_or_default()));
                 pb::ChunkLocation {

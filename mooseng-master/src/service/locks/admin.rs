@@ -26,7 +26,8 @@ const LIST_MAX: usize = 4096;
 /// The most locks and waiters that are kept of one report.
 const REPORTED_MAX: usize = 2 * LOCKS_MAX;
 
-/// Returns a file's locks and then its waiters. The lock is missing for a delegation without a report.
+/// Returns a file's locks and then its waiters, each with its session and whether it is waiting. If the locks are
+/// delegated to a client that has not reported them in this survey, one entry without a lock stands for them.
 fn entries(
     locks: &LockHandler<'_>,
     inode: InodeId,
@@ -38,7 +39,7 @@ fn entries(
     if let Some(delegate) = file.delegate {
         match locks.survey.report(delegate, survey) {
             Some(report) => {
-                all.extend(report.get(&inode).into_iter().flatten().map(|lock| entry(lock.0, lock.1)))
+                all.extend(report.get(&inode).into_iter().flatten().map(|&(lock, waiting)| entry(lock, waiting)))
             }
             None => all.push((delegate, None, false)),
         }
@@ -55,6 +56,8 @@ pub(crate) fn list(
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::POSIX, "cluster-wide locks")?;
+    // Only its client knows the locks of a delegated file. The first request starts a survey that asks those clients,
+    // and the caller repeats the request with its number to get their answers.
     let survey = if request.survey == 0 { locks.arbiter.ticket(now.wall) } else { request.survey };
     let mut reply = pb::ListLocksReply { survey, end: true, ..Default::default() };
     let mut asked = BTreeSet::new();
@@ -62,6 +65,7 @@ pub(crate) fn list(
     locks.survey.extend(now.mono);
     let names: BTreeMap<_, _> =
         state.session_table().sessions().into_iter().map(|row| (row.session, row.name)).collect();
+    // An `inode` other than 0 selects one file, so the listing starts just before it and ends after it.
     let files =
         state.session_table().locks().files_after(inode(request.after.max(request.inode.saturating_sub(1))));
     for (inode, file) in files.take_while(|(inode, _)| request.inode == 0 || inode.raw() == request.inode) {

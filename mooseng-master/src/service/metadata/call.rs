@@ -52,8 +52,9 @@ impl<'a> Call<'a> {
         Access::new(&mut self.cells.state(cell).leases, state, may.then_some(session), self.now)
     }
 
-    /// Whether a session must get an object's true length. That of a tail whose servers do not answer matters only to those
-    /// that have the file open. All others get the committed one without a lease, so that they can list and remove it.
+    /// Whether a session must get an object's true length. Only the chunkservers know the length of a file with an open
+    /// tail. While they do not answer, it matters only to the sessions that have the file open. All others get the
+    /// committed length without a lease, so that they can list and remove the file.
     pub(in crate::service) fn needs_length(&self, session: u64, object: InodeId) -> bool {
         let Some(cell) = self.cells.get(object.cell()) else {
             return true;

@@ -42,7 +42,7 @@ impl Change for pb::ReserveChunksRequest {
         Ok(())
     }
 
-    /// It is proposed even without servers, because it may return other reservations.
+    /// The command is proposed even if no servers were found, because it may also give back earlier reservations.
     fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         let Call { groups, conn, now, .. } = *call;
         at_most(self.count as usize, RESERVED_CHUNKS_MAX as usize, "count")?;
@@ -114,7 +114,8 @@ pub(in crate::service) fn reply(
         .chunk_reservation(first)
         .filter(|row| row.session == session)
         .ok_or(FsError::NoSpace)?;
-    // The commit vouches for every server, so the chain must leave none out.
+    // The commit of a reserved chunk records a copy on every server of the reservation, so the chain must leave none
+    // out.
     let writer = cluster.location_of(conn).map_or("", |place| place.region);
     let chain = cluster.registry.chain(writer, first, &row.servers, now.mono);
     if chain.len() < row.servers.len() {

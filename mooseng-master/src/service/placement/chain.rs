@@ -55,7 +55,7 @@ impl LeasedChunk<'_> {
         self.request.full_servers.contains(&server.raw())
     }
 
-    /// Whether the chunk can simply be replaced.
+    /// Whether the chunk has neither committed nor uncommitted data, so that a new one can simply replace it.
     fn is_empty(&self) -> bool {
         self.request.nothing_written && self.row.is_uncommitted()
     }
@@ -82,8 +82,9 @@ impl Placer<'_> {
         }
     }
 
-    /// Remembers the server before a failed one that is up. If it cannot reach its peers, it would otherwise have every copy
-    /// dropped that repair adds behind it.
+    /// Records a broken link if the writer reports a server as failed that is up. The server before it in the chain may
+    /// be the one that cannot reach its peers, and would otherwise cause every copy that repair adds behind it to be
+    /// dropped.
     fn note_broken_link(&mut self, lease: LeasedChunk<'_>, now: Duration) {
         let Ok(listed) = lease.row.layout.copies() else { return };
         let registry = &mut self.cluster.registry;
@@ -110,6 +111,9 @@ impl Placer<'_> {
         Some(ChainChange::Join(server, ReplicaId::full_copy(lease.chunk)))
     }
 
+    /// Decides what happens to a chain whose server in `full` has no space. In order of preference, the full servers
+    /// leave, the replica moves, or the writer keeps its chain and retries while space may appear. Otherwise it gets
+    /// `NoSpace`.
     fn find_space(
         &mut self,
         lease: LeasedChunk<'_>,
@@ -129,7 +133,8 @@ impl Placer<'_> {
             self.cluster.registry.up_with(lease.chunk, !lease.row.is_uncommitted(), &listed, now.mono);
         staying.retain(|id| !lease.is_full(*id) && (fetcher == Some(*id) || self.has_room(*id)));
         let (targets, needed) = self.targets(lease, full, &staying, now);
-        let is_copy = full.1.is_full_copy();
+        let (full_server, replica) = full;
+        let is_copy = replica.is_full_copy();
         let fits = if is_copy { staying.len() + targets.len() >= needed } else { !targets.is_empty() };
         let keeps_regions =
             |rule| self.cluster.registry.span(rule, &staying) >= self.cluster.registry.span(rule, &listed);
@@ -143,7 +148,7 @@ impl Placer<'_> {
         if let Some(change) = self.move_replica(lease, full, running, target, now)? {
             return Ok(change);
         }
-        let has_other_disk = self.cluster.registry.get(full.0).is_some_and(KnownServer::can_relocate);
+        let has_other_disk = self.cluster.registry.get(full_server).is_some_and(KnownServer::can_relocate);
         if lease.is_empty() && has_other_disk && now.mono < wait.since + MEASURING_LAG {
             return Ok(ChainChange::AsRequested);
         }
@@ -158,7 +163,8 @@ impl Placer<'_> {
             return Ok(ChainChange::AsRequested);
         }
 
-        // A program that keeps trying must have time left for a move once there is room.
+        // The start of the wait moves up, so that a program that keeps trying does not use up `MOVE_MAX` before there
+        // is room.
         self.space_wait(state, at, now.mono).since = wait.since.max(now.mono.saturating_sub(SPACE_WAIT_MAX));
         let must_wait = self.space().awaits_servers(state, lease.row.inode, now.mono);
         if must_wait { Ok(ChainChange::AsRequested) } else { Err(FsError::NoSpace) }
@@ -240,7 +246,8 @@ impl Placer<'_> {
             Some((_, sent)) if running.is_some() && now.mono < sent + FETCH_MAX => {
                 return Err(FsError::LeaseHeld);
             }
-            // No report shows a move between disks, and a write would cancel it. The writer tries at growing intervals.
+            // The replica is moving to another disk of its server. No report shows the end of that, and a write would
+            // cancel it, so the writer tries at growing intervals.
             Some((server, sent)) if server == full => {
                 if now.mono < sent + sent.saturating_sub(wait.since).min(FETCH_MAX) {
                     return Err(FsError::LeaseHeld);
@@ -251,7 +258,8 @@ impl Placer<'_> {
             _ => {}
         }
         let Some(target) = target.or(source.can_relocate().then_some(full)) else { return Ok(None) };
-        // The server reports a new version with its next heartbeat.
+        // If the registry has only an older version, the writer waits: the server reports a new one with its next
+        // heartbeat.
         let copy = self
             .cluster
             .registry

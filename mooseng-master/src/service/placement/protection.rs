@@ -39,7 +39,8 @@ impl Placer<'_> {
         let registry = &self.cluster.registry;
         let writer = self.cluster.location_of(chain.conn).map_or("", |place| place.region);
         if let Some(lost) = rule.state.degraded() {
-            // This spares the writer a timeout for each chunk. A writer in that region may still reach its servers.
+            // The servers of the lost region are excluded in advance, which spares the writer a timeout for each chunk.
+            // A writer in that region may still reach them, so it keeps those that are up.
             let is_lost = |server: &&ServerId| {
                 let is_up = registry.get(**server).is_some_and(|known| known.is_up(now));
                 registry.region_of(**server) == lost && (writer != lost || !is_up)
@@ -53,7 +54,8 @@ impl Placer<'_> {
                 && let Some(server) = outside().next()
                 && self.fault(chunk, row, writer, *server, now).is_between_regions()
             {
-                // The state keeps the chain as it is. The complaint may get this region its turn.
+                // The writer is in the lost region and reaches no server outside it. The state keeps the chain as it
+                // is, but the failure is recorded for the failover, which may then give up the other region instead.
                 let region = registry.region_of(*server).to_owned();
                 let blocked = Blocked {
                     chunk: chain.at,
@@ -67,11 +69,13 @@ impl Placer<'_> {
         }
         let (dropped, remaining): (Vec<ServerId>, Vec<ServerId>) =
             current.iter().partition(|server| chain.failed.contains(server));
+        // `span` counts data regions up to two. The request stands if the chain keeps two regions, or never had two.
         if registry.span(rule, &remaining) == 2 || registry.span(rule, current) < 2 {
             return Ok(());
         }
         let can_replace = row.is_uncommitted() && registry.span(rule, chain.candidates) == 2;
         let faults = dropped.iter().map(|server| (self.fault(chunk, row, writer, *server, now), *server));
+        // The fault that comes last in the order of `Fault` decides.
         let Some((fault, server)) = faults.max() else { return Ok(()) };
         let region = registry.region_of(server).to_owned();
         let blocked = Blocked { chunk: chain.at, committed: row.committed, region: &region, fault };

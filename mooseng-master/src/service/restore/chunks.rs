@@ -27,8 +27,9 @@ pub(crate) fn record_encodings(cells: &mut Cells, now: Duration, shards: &[pb::D
     }
 }
 
-/// Refuses a command that would lease a chunk which a lost history may have changed. The write would hide that change,
-/// or patch shards that no longer exist. The client repeats the request after [`FsError::LeaseHeld`].
+/// Refuses a command that would lease a chunk which a lost history may have changed. A lost history is what happened
+/// between the backup and the restore of the metadata. The write would hide that change, or patch shards that no longer
+/// exist. The client repeats the request after [`FsError::LeaseHeld`].
 pub(crate) fn check_grant(
     cluster: &Cluster,
     ledger: &Ledger,
@@ -44,7 +45,7 @@ pub(crate) fn check_grant(
     };
     let placed =
         if state.timelines().was_restored() { state.imports().placed_chunk((inode, index)) } else { None };
-    let Some((top, view)) = placed.filter(|(_, row)| row.lease.is_none()) else { return Ok(()) };
+    let Some((top, top_row)) = placed.filter(|(_, row)| row.lease.is_none()) else { return Ok(()) };
     let registry = &cluster.registry;
     let is_unconfirmed = state.timelines().timeline().holds_deletions;
     let inspector = Inspector::new(state, registry, ledger, now.wall, now.mono);
@@ -53,12 +54,14 @@ pub(crate) fn check_grant(
             !server.has_reported(state.cell()) && (server.is_up(now.mono) || cluster.is_young(now.mono))
         })
     };
-    let is_open = |(chunk, row): (ChunkId, ChunkRow)| {
+    // Repair may still change the row of a chunk, or a server has yet to report it. A chunk is displaced if the servers
+    // in its row have not reported enough replicas for a read.
+    let is_undecided = |(chunk, row): (ChunkId, ChunkRow)| {
         (is_unconfirmed || inspector.is_displaced(chunk, &row)) && inspector.search(chunk, &row).is_some()
             || is_unconfirmed && row.layout.replicas(chunk).any(will_report)
             || ledger.sought.contains(chunk) && inspector.is_displaced(chunk, &row)
     };
-    if restored_chunks(state, top, &view).any(is_open) {
+    if restored_chunks(state, top, &top_row).any(is_undecided) {
         return Err(FsError::LeaseHeld);
     }
     // Damaged copies may yet be salvaged, as in any cluster.
@@ -66,7 +69,7 @@ pub(crate) fn check_grant(
         (is_unconfirmed || ledger.is_missing(*chunk) && registry.damaged(*chunk).next().is_none())
             && inspector.is_displaced(*chunk, row)
     };
-    let Some((chunk, row)) = restored_chunks(state, top, &view).find(is_missing) else { return Ok(()) };
+    let Some((chunk, row)) = restored_chunks(state, top, &top_row).find(is_missing) else { return Ok(()) };
     let is_absent = |(server, _)| ledger.availabilities.of(server) != Availability::Serving;
     let may_appear = !(ledger.has_reports && ledger.is_counted())
         || is_unconfirmed && ledger.availabilities.away() > 0
@@ -74,28 +77,29 @@ pub(crate) fn check_grant(
     Err(if may_appear { FsError::LeaseHeld } else { FsError::Io })
 }
 
-/// Returns those chunks at a file's position that have not been written since a restore.
+/// Returns those chunks at a file's position that have not been written since a restore. The position has `top` and, if
+/// that is a patch, the chunks underneath it.
 fn restored_chunks(
     state: &MetaState,
     top: ChunkId,
-    view: &ChunkRow,
+    top_row: &ChunkRow,
 ) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
     std::iter::once(top)
-        .chain(view.below.iter().flat_map(|below| state.shared_chunks().stack_ids(below.chunk)))
+        .chain(top_row.below.iter().flat_map(|below| state.shared_chunks().stack_ids(below.chunk)))
         .filter_map(|chunk| Some((chunk, state.chunk(chunk)?)))
         .filter(|(chunk, row)| !state.timelines().lost_versions(*chunk, row).is_empty())
 }
 
 /// Whether the chunks at a file's position are not where their rows say, and the search for them has not ended. A
 /// reader would take them for lost.
-pub(crate) fn may_be_found(inspector: Inspector<'_>, top: ChunkId, view: &ChunkRow) -> bool {
+pub(crate) fn may_be_found(inspector: Inspector<'_>, top: ChunkId, top_row: &ChunkRow) -> bool {
     let Inspector { state, ledger, .. } = inspector;
-    let chunks = || restored_chunks(state, top, view);
+    let chunks = || restored_chunks(state, top, top_row);
     let is_sought = |(chunk, row): (ChunkId, ChunkRow)| {
         ledger.sought.contains(chunk) || inspector.search(chunk, &row).is_some()
     };
     state.timelines().timeline().holds_deletions
-        && view.lease.is_none()
+        && top_row.lease.is_none()
         && chunks().any(|(chunk, row)| inspector.is_displaced(chunk, &row))
         && (!ledger.has_reports || !ledger.is_counted() || chunks().any(is_sought))
 }

@@ -72,6 +72,7 @@ pub(crate) fn offered(
     if !is_wanted(cluster, state, request.version, &request.digest) {
         return rejected("no restore has lost this security policy".into());
     }
+    // An offer without the record only asks whether it is wanted.
     if request.record.is_empty() {
         return Ok(());
     }

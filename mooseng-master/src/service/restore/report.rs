@@ -21,7 +21,7 @@ const PAGE_MAX: usize = 500;
 const CURSOR_MAX: usize = 64;
 /// The chunks of no file that are sampled at most. The chunkservers open each of their copies.
 const SAMPLE_MAX: u64 = 2000;
-/// The chunks of no file that one page passes over.
+/// The most chunks of no file that one page steps over while it takes its sample.
 const SKIPPED_MAX: usize = 100_000;
 
 /// Replies with the state of the search, and one page.
@@ -70,6 +70,8 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
     let mut page = RestoreReportReply::default();
     for (chunk, cursor) in unfinished.into_iter().chain(later) {
         let Some(row) = state.chunk(chunk) else { continue };
+        // The client remembers only the files marked `may_repeat`, to drop their duplicates. A file can appear again if
+        // it has several chunks or shares one, or if it is among the changed files.
         let may_repeat = row.is_shared()
             || state.namespace().attributes(row.inode).is_ok_and(|file| file.size > CHUNK_SIZE)
             || row.below.is_some()
@@ -87,6 +89,7 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
     page
 }
 
+/// Lists the files after `after` whose changes the latest restore has lost from the metadata.
 fn changed(state: &MetaState, after: InodeId) -> RestoreReportReply {
     let mut page = RestoreReportReply::default();
     for (count, (inode, is_latest)) in (1..).zip(state.timelines().changed_files(after, PAGE_MAX)) {
@@ -102,6 +105,7 @@ fn changed(state: &MetaState, after: InodeId) -> RestoreReportReply {
     page
 }
 
+/// Samples the chunks after `after` that belong to no file, at even intervals. A `next` of 0 ends the list.
 fn unknown(registry: &Registry, ledger: &Ledger, after: ChunkId) -> RestoreReportReply {
     let stride =
         usize::try_from(ledger.unknown().div_ceil(SAMPLE_MAX)).unwrap_or(usize::MAX).clamp(1, SKIPPED_MAX);

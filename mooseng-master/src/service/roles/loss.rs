@@ -81,7 +81,8 @@ fn age_ms(at: mooseng_types::TimeNs, now: Now) -> u64 {
     u64::try_from(now.wall.raw().saturating_sub(at.raw()) / 1_000_000).unwrap_or(0)
 }
 
-/// Adds and returns the cut at which the cell is. If a round has left it at none, adds a note instead.
+/// Returns the latest cut of a source that the mirror has in full, and adds it to the reply as the recovery point. If a
+/// round has skipped files, the mirror is between two cuts, and a note is added instead.
 fn describe_point(sources: &[(CellId, Source)], now: Now, reply: &mut pb::PromoteReply) -> Option<Point> {
     let whole = sources.iter().filter(|(_, source)| !source.is_between_cuts());
     let latest =

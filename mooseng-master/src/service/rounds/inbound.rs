@@ -29,7 +29,7 @@ use crate::service::cell_messages::CellMessages;
 use crate::service::pending::Purpose;
 use crate::worker::StagedExtents;
 
-/// Only extents of at least this length are worth a log entry of the source that unpins them.
+/// Unpinning a fetched extent costs the source a log entry, so shorter extents than this are not reported for it.
 const UNPIN_BYTES_MIN: u32 = 1 << 20;
 /// The interval at which the source hears that a long installation continues.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(10);
@@ -110,7 +110,8 @@ impl Inbound {
         }
     }
 
-    /// Handles the outcome of a step.
+    /// Handles the outcome of a step. After a failure the subscriber pauses, and shows `why` as its problem; an empty
+    /// text shows none.
     pub(super) fn step_ended(&mut self, is_publish: bool, failure: Option<Failure>, now: Duration) {
         self.pending = self.pending.saturating_sub(1);
         let why = match (failure, &mut self.round) {
@@ -154,8 +155,13 @@ impl Inbound {
                         None => format!("a record of the source cannot be decoded: {error}"),
                     }
                 };
-                let records =
-                    decoded.map_err(|error| self.subscriber.give_up(page.snapshot, why(error))).ok()?;
+                let records = match decoded {
+                    Ok(records) => records,
+                    Err(error) => {
+                        self.subscriber.give_up(page.snapshot, why(error));
+                        return None;
+                    }
+                };
                 if let Some(class) = awaited_class(&records, |class| state.cells().awaits_class(root, class))
                 {
                     let why = format!(
@@ -290,6 +296,7 @@ impl SubscriberHandler<'_> {
             }
             locate = progress.locate(importer, now.mono);
         }
+        // A bandwidth limit of 0 means none.
         let pages_allowed = match source.bandwidth_limit {
             _ if group.storage().refuses_growth() => 0,
             0 => u64::MAX,
@@ -311,10 +318,12 @@ impl SubscriberHandler<'_> {
         }
         for step in out.steps {
             if step == Step::Install && group.state().is_shared() {
-                inbound.pending += u64::from(self.merge(gate, group, source.cell, now));
+                if self.merge(gate, group, source.cell, now) {
+                    inbound.pending += 1;
+                }
                 continue;
             }
-            let purpose = if step == Step::Publish { Purpose::Publish } else { Purpose::Step }(source.cell);
+            let purpose = if step == Step::Publish { Purpose::Publish(source.cell) } else { Purpose::Step(source.cell) };
             let Some(step) = inbound.convert(step, group.state(), root, now) else {
                 break;
             };
@@ -429,6 +438,7 @@ fn source_status(
         "" => describe_omitted(logged.omitted, source.cell),
         problem => problem.into(),
     };
+    // A loss at the source is not shown again if the log already counts files that were omitted as lost.
     let is_news = |problem: &ImportProblem| *problem != ImportProblem::SourceLost || logged.omitted.lost == 0;
     pb::SourceStatus {
         source: source.cell.raw().into(),

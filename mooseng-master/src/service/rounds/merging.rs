@@ -103,6 +103,7 @@ impl MemberHandler<'_> {
         }
     }
 
+    /// Updates outdated names. One call either scans for a batch of them, or proposes a part of the batch that is due.
     fn materialize(&mut self, merging: &mut Merging, group: &mut Group, now: Now) {
         let (paths, due) = &mut merging.outdated;
         let applied = Some(group.state().applied_index());
@@ -126,6 +127,7 @@ impl MemberHandler<'_> {
         }
     }
 
+    /// Proposes the removal of the tombstones that no member needs any more.
     fn collect(&mut self, merging: &mut Merging, group: &mut Group, reports: &CellReports, now: Duration) {
         if merging.is_collecting || now < merging.collect_at {
             return;

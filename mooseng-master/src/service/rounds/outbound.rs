@@ -102,6 +102,7 @@ impl SourceHandler<'_> {
             }
         }
         self.request_cuts(rounds, group, &asking, now);
+        // Earlier releases are still pending, so no further ones are proposed in this tick.
         if rounds.releases > 0 {
             return;
         }
@@ -201,7 +202,9 @@ impl SourceHandler<'_> {
             _ if assumed_epoch != own_epoch => {}
             Body::Read(read) => outbound.publisher.read(messages::read_read(read)),
             Body::Locate(locate) if group.node().may_serve_reads(now) => {
-                rounds.releases += u64::from(self.unpin(group, from, &locate));
+                if self.unpin(group, from, &locate) {
+                    rounds.releases += 1;
+                }
                 self.locate_for(group, (from, epoch), locate, now);
             }
             _ => {}
@@ -266,6 +269,7 @@ impl SourceHandler<'_> {
 
     fn locate_for(&mut self, group: &Group, to: (CellId, u64), locate: schema::RoundLocate, now: Duration) {
         let schema::RoundLocate { snapshot, mut extents, .. } = locate;
+        // The request must concern the subscriber's open snapshot.
         if extents.is_empty() || snapshots_of(group.state(), to.0).1 != snapshot {
             return;
         }
@@ -273,7 +277,8 @@ impl SourceHandler<'_> {
         let SnapshotHandler { cluster, ledger, .. } = &self.snapshots;
         let state = group.state();
         let id = SnapshotId::from_raw(snapshot);
-        // Without any server no other file would get through either, and the subscriber had better stay at its cut.
+        // A subscriber omits the files that are reported as lost. While no server is up, no file at all would get
+        // through, so nothing is reported as lost, and the subscriber stays at its cut.
         let has_servers = cluster
             .registry
             .iter()
@@ -287,6 +292,8 @@ impl SourceHandler<'_> {
                     Readability::of(extent.chunk, state, &cluster.registry, ledger, now).needs_replacement()
                 })
             };
+            // `None` means that the round can no longer get the extent, and `Some(None)` that it cannot be read at
+            // present.
             extent.released = found.is_none();
             extent.lost = has_servers && found == Some(None) && at.is_some_and(is_lost);
             extent.source = found.flatten().map(messages::extent_source);

@@ -1,6 +1,7 @@
 //! Fetches lost chunks again from the other cells of the junction, whatever their roles.
 //!
-//! The cell asks for the content of its missing chunks, and passes the answers to the importer that has its own id.
+//! The cell asks for the content of its missing chunks. Importers are kept by the id of their source, and the answers
+//! go to the one under the cell's own id.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -103,8 +104,9 @@ impl Refetcher<'_> {
             .flatten()
             .filter_map(|chunk| Some(state.shared_chunks().position_of(chunk, &state.chunk(chunk)?)));
         let batch = places.filter(|at| !importer.is_wanted(*at)).collect();
-        let asked = siblings[search.choice(siblings.len()).0];
-        // A primary may have no limit of its own.
+        let (sibling_index, _) = search.choice(siblings.len());
+        let asked = siblings[sibling_index];
+        // A primary may have no bandwidth limit of its own (0), and then uses that of the cell that it asks.
         let mut limits = map.cell(id).into_iter().chain([asked]).map(|cell| cell.settings.bandwidth_limit);
         importer.set_rate(limits.find(|limit| *limit != 0).unwrap_or(0));
 
@@ -207,7 +209,8 @@ impl Refetcher<'_> {
             let needs_fetch = !snapshot::is_in_range(wanted.inode) && self.is_lost(state, at, now);
             if needs_fetch && let Some(search) = &mut rounds.search {
                 search.found(at);
-                self.imports.of(state.cell()).want_from(wanted, source.rotated(search.choice(siblings).1));
+                let (_, first_copy) = search.choice(siblings);
+                self.imports.of(state.cell()).want_from(wanted, source.rotated(first_copy));
             }
         }
     }

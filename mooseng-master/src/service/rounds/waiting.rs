@@ -75,6 +75,8 @@ pub(in crate::service) fn await_round(
                 .into(),
         );
     }
+    // The token's time is valid only on the clock of the leader that issued it, so under another it restarts at the
+    // present.
     if (token.epoch, token.term) != (current.epoch, current.term) || token.time_us > current.time_us {
         token = Token { snapshot: token.snapshot, ..current };
     }
@@ -119,7 +121,8 @@ pub(in crate::service) fn await_round(
             }
             has_shipped(messages, group, cell, token.snapshot) && data.is_complete()
         };
-        if is_reached { &mut reply.reached } else { &mut reply.pending }.push(cell.raw().into());
+        let list = if is_reached { &mut reply.reached } else { &mut reply.pending };
+        list.push(cell.raw().into());
     }
     reply.done = reply.pending.is_empty();
     Ok(reply)
@@ -157,7 +160,8 @@ fn has_caught_up(rounds: &mut Rounds, group: &Group, source: CellId, time: Durat
     is_reached
 }
 
-/// Returns the numbers of a subscriber's base and open snapshot.
+/// Returns the numbers of a subscriber's base (the snapshot that it has acknowledged) and of its open snapshot (the one
+/// being shipped). 0 stands for none.
 pub(super) fn snapshots_of(state: &MetaState, subscriber: CellId) -> (u64, u64) {
     let logged = state.cuts().snapshots().subscriber(subscriber).unwrap_or_default();
     (logged.base.map_or(0, SnapshotId::raw), logged.open.map_or(0, SnapshotId::raw))

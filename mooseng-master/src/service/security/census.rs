@@ -54,10 +54,11 @@ impl<'a> Census<'a> {
         let state = root.state();
         let peers = cluster.registry.credentials.peers.values();
         let mut connected: BTreeSet<NodeId> = peers.clone().filter_map(Principal::node_id).collect();
-        // A node stays on the connection over which it enrolled. Of several with its name, it is the newest.
+        // A node stays on the connection over which it enrolled, and that connection shows no certificate. Such a peer,
+        // and this master itself, is matched by name and role to the newest certificate.
         let by_key = peers.filter(|peer| peer.node_id().is_none());
         let mut unmatched: BTreeSet<_> = by_key
-            .map(|certificate| (certificate.name.as_str(), node_role(certificate.role) as u8))
+            .map(|peer| (peer.name.as_str(), node_role(peer.role) as u8))
             .collect();
         unmatched.insert((&root.config().name, NodeRole::Master as u8));
         let is_candidate = |certificate: &&NodeCertificate| {
@@ -67,10 +68,11 @@ impl<'a> Census<'a> {
         let mut candidates: Vec<_> =
             state.access().node_certificates().values().filter(is_candidate).collect();
         candidates.sort_by_key(|certificate| std::cmp::Reverse(certificate.issued));
-        let newest = candidates
-            .into_iter()
-            .filter(|certificate| unmatched.remove(&(certificate.name.as_str(), certificate.role as u8)));
-        connected.extend(newest.map(|certificate| certificate.node));
+        for certificate in candidates {
+            if unmatched.remove(&(certificate.name.as_str(), certificate.role as u8)) {
+                connected.insert(certificate.node);
+            }
+        }
         Self { cluster, root, state, now, authorities: fingerprints(state.access().security()), connected }
     }
 
@@ -143,6 +145,7 @@ impl<'a> Census<'a> {
         let root = self.root;
         let registry = &self.cluster.registry;
         let version = self.state.policy_version();
+        // A master has the current policy once its log reaches an index at which that policy was in force.
         let index = match self.cluster.security.applied {
             (applied, index) if applied == version => index,
             _ => self.state.applied_index(),

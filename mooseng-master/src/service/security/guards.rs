@@ -119,11 +119,13 @@ fn known_region(census: &Census<'_>, region: &str) -> Result<(), String> {
     }
     known.retain(|name| !name.is_empty());
     let problem = format!("there is no region {region:?}");
+    // This fails with the list of regions if there are any.
     none(known, &format!("{problem}; the regions are"), "Check the name")?;
     Err(format!("{problem}: no master or chunkserver has a region"))
 }
 
 fn retire(census: &Census<'_>, from: &Principal) -> Result<(), String> {
+    // The newest authority comes first, and is the one that stays.
     let old = census.authorities.get(1..).unwrap_or_default();
     if from.credential.certificate.as_ref().is_some_and(|certificate| old.contains(&certificate.authority)) {
         return Err("this request uses a certificate of an old authority: renew or replace it first".into());

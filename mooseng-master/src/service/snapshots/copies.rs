@@ -110,7 +110,8 @@ fn source(
 }
 
 impl SnapshotHandler<'_> {
-    /// Finds the copies that no parked writer and no snapshot leads to.
+    /// Finds the work that no parked writer and no snapshot triggers: the copies that the state lists as pending, and
+    /// the patches that are worth merging.
     pub(super) fn find_copies(&mut self, state: &MetaState, now: Now) {
         let copier = &mut self.work.copier;
         for at in state.shared_chunks().pending_copies(COPIES_MAX) {
@@ -154,8 +155,8 @@ impl SnapshotHandler<'_> {
         let state = group.state();
         let work = &mut *self.work;
         if state.cuts().snapshots().open().next().is_some() {
-            // A holder that retries an unreadable chunk gains nothing from the end of the round. Each retry postpones
-            // the verdict on the copies, so it waits for that too.
+            // A lease holder that retries an unreadable chunk gains nothing from the end of the round, so it causes no
+            // clone. Each retry postpones the verdict on the copies, so the same holds while their reports are awaited.
             let is_futile = |command: &Command| {
                 let Command::Content(ContentCommand::GrantWrite { inode, index, .. }) = *command else {
                     return false;
@@ -208,7 +209,7 @@ impl SnapshotHandler<'_> {
                 let server =
                     server.ok_or("no chunkserver has made a copy, and no other has space for one")?;
                 self.cluster.registry.record_assignment(server);
-                // The loss of a mirror's clone only costs a round.
+                // One copy suffices, because the loss of a mirror's clone only costs a round.
                 propose(group, PinCommand::BeginClone { extent, server, goal: DetachedGoal::OneCopy });
             }
             (CopyStep::Begin(failed), Purpose::Private) => {
@@ -312,7 +313,8 @@ impl SnapshotHandler<'_> {
         Some(choice.servers())
     }
 
-    /// Returns `None` while the source cannot be read.
+    /// Orders each server that lacks the new chunk to fill it from the source. Returns `None` while the source cannot
+    /// be read.
     fn fill_copy(
         &mut self,
         state: &MetaState,

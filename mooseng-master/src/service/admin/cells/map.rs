@@ -43,7 +43,7 @@ pub(super) fn unreported(state: &MetaState, cell: &Cell) -> pb::CellInfo {
     }
 }
 
-/// Describes a cell. Once it is active, a fresh report knows its masters better than the map does.
+/// Describes a cell. Once the cell has been created, its masters are taken from a fresh report, since the map may lag.
 pub(in crate::service) fn info(groups: &Groups, now: Duration, cell: &Cell) -> pb::CellInfo {
     let mut info = with_report(groups, now, cell.id, unreported(groups.root().state(), cell));
     let is_current = cell.phase != CellPhase::Creating && groups.reports().fresh(cell.id, now).is_some();
@@ -67,7 +67,8 @@ pub(in crate::service) fn with_report(
     }
 }
 
-/// Describes a junction. The reports show a promotion before the map does, and without a leader of the root cell.
+/// Describes a junction. Its primary is taken from the reports too, because they show a promotion before the map does,
+/// and even while the root cell has no leader.
 pub(in crate::service) fn junction(groups: &Groups, junction: &Junction) -> pb::Junction {
     let role = groups.reports().greatest_role(groups.root().state().cell_map(), junction);
     let kind = match junction.kind {
@@ -94,6 +95,7 @@ pub(in crate::service) fn directories(state: &MetaState) -> Result<Vec<pb::Pinne
             access_acl: state.namespace().getxattr(inode, ACCESS_ACL).unwrap_or_default(),
         })
     };
+    // The paths of several junctions may lead through the same directory, which is listed only once.
     let mut seen = BTreeSet::new();
     let below =
         state.cell_map().junctions.values().flat_map(|junction| junction.pinned().zip(&junction.components));

@@ -59,6 +59,7 @@ pub(super) fn create(
         return rejected(format!("the cluster would have more than {CELLS_MAX} cells: remove some first"));
     }
     let after = groups.iter().map(Group::cell).max().unwrap_or(CellId::ROOT);
+    // The members get consecutive ids, and the last of them must still fit in 16 bits.
     let Some(first) =
         state.cell_map().next_id(after).filter(|id| usize::from(u16::MAX - id.raw()) >= count - 1)
     else {
@@ -124,7 +125,7 @@ fn is_leaving(cell: &Cell) -> bool {
     matches!(cell.phase, CellPhase::Removing { .. })
 }
 
-/// Starts the removal of an active member that is not the last. Without `force`, the member has the last word.
+/// Starts the removal of an active member that is not the last. Without `force`, the member itself may still refuse.
 pub(super) fn remove(
     groups: &Groups,
     now: Duration,
@@ -138,6 +139,7 @@ pub(super) fn remove(
     let may_be_complete =
         |other: &Cell| reports.latest(other.id).is_none_or(|report| report.role.state.is_complete);
     let answers = |other: &Cell| reports.fresh(other.id, now).is_some();
+    // An empty text means that nothing here speaks against the removal.
     let refusal = if !others().any(may_be_complete) {
         format!(
             "no region but {region} has the whole directory yet: wait for the new members, or remove them first"
@@ -160,6 +162,7 @@ pub(super) fn remove(
     if !refusal.is_empty() {
         return rejected(refusal);
     }
+    // A member whose only inode is its root directory has no data to lose.
     if !request.force && reports.latest(cell.id).is_none_or(|own| own.inodes > 1) {
         let keepers = others().filter(|other| answers(other) && may_be_complete(other)).map(|other| other.id);
         let risk = format!("the member in {region} may have the last copy of some data");

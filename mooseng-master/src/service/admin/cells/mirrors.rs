@@ -155,7 +155,7 @@ pub(super) fn check_removal(
             "the mirror in {region} may have files that the primary lacks: copy and delete those in its lost+found and its snapshots, or destroy them with --force"
         )
     } else if own.is_some_and(|state| state.was_primary()) && objects(cell.id) > objects(role.primary) {
-        // Its successor may have had no space for the trash.
+        // The new primary may have had no space for the trash, so the former one may have the only copy of it.
         format!(
             "the former primary in {region} has more objects than its successor: try again after the next round, check `mooseng --cell {number} trash list`, or destroy them with --force"
         )
