@@ -31,6 +31,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// The rebalancing worker. The ledger tracks transfers in progress.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
+    /// When the next round is due.
     next: Duration,
     /// The settings of the last round, kept so that a change takes effect immediately.
     tuning: Tuning,
@@ -55,6 +56,7 @@ enum Scan {
 
 /// The transfers in progress, measured against their limits. Those that keep failing take no place.
 struct Window {
+    /// The transfers that count against `TRANSFERS_MAX`: the large ones, and the small ones beyond their own limits.
     count: usize,
     small: usize,
     small_bytes: u64,
@@ -65,8 +67,9 @@ struct Window {
 
 impl Window {
     fn of(round: &Round<'_>, from: ServerId, percent: u64) -> Self {
-        let size = round.registry.get(from).map_or(0, |server| server.fill().1);
+        let (_, size) = round.registry.get(from).map_or((0, 0), |server| server.fill());
         let has_batches = round.state().format_version() >= FormatVersion::RESILIENCE;
+        // This is a tenth of the permitted imbalance, which is `percent` of the source's size.
         let small_bytes_max = if has_batches { size / 1000 * percent } else { 0 };
         let mut window = Self { count: 0, small: 0, small_bytes: 0, small_bytes_max };
         for (_, transfer) in working(round.ledger) {

@@ -1,5 +1,6 @@
-//! Bootstraps a new cluster once all initial masters are voters, at the highest format version that all of them support.
-//! A cell of the cell map first inherits, and then creates its root directory from its junction.
+//! Bootstraps a new cluster once all initial masters are voters, at the highest format version that all of them
+//! support. A cell of the cell map first inherits the cluster-wide rows from the root cell, and then creates its root
+//! directory from its junction.
 
 use std::time::Duration;
 

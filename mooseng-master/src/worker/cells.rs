@@ -49,6 +49,8 @@ impl Worker for ManageCells {
 }
 
 impl ManageCells {
+    /// Answers an attempt to remove this cell by proposing `Seal`, which seals the cell only if it is empty. The root
+    /// cell's leader reads the answer in the next report, and completes or cancels the removal.
     fn answer_removal(&mut self, round: &mut Round<'_>) {
         let cell = round.group.cell();
         let known = round.root.as_ref().and_then(|root| root.group.state().cell_map().cell(cell));

@@ -14,7 +14,9 @@ const DEAD_MAX: usize = 1024;
 /// removed.
 #[derive(Debug, Default)]
 pub(super) struct DeleteDeadChunks {
+    /// The id of the dead chunk at which the next round begins.
     from: u64,
+    /// When the unconfirmed deletions were last cleared, so that they are sent again.
     repeated: Duration,
     /// The highest chunk that was reported as wrongly removed.
     reported: Option<ChunkId>,
@@ -61,13 +63,14 @@ impl Worker for DeleteDeadChunks {
                 continue;
             }
             replicas.extend(dropped_replicas(round, chunk, &replicas));
-            let mut left = 0;
+            let mut unconfirmed = 0;
             for &(id, replica) in &replicas {
                 let Some(server) = round.registry.get_mut(id) else { continue };
                 if server.confirmed.contains(&replica) {
                     continue;
                 }
-                left += 1;
+                unconfirmed += 1;
+                // `deleting` records the orders that were sent, so each replica is ordered once per resend interval.
                 if server.is_up(round.now) && server.deleting.insert(replica) {
                     match server_commands.iter_mut().find(|(to, _)| *to == id) {
                         Some((_, replicas)) => replicas.push(replica),
@@ -75,7 +78,7 @@ impl Worker for DeleteDeadChunks {
                     }
                 }
             }
-            if left == 0 {
+            if unconfirmed == 0 {
                 deleted.push(chunk);
                 deleted_replicas.extend(replicas.into_iter().map(|(_, replica)| replica));
             }
@@ -91,7 +94,7 @@ impl Worker for DeleteDeadChunks {
 }
 
 /// Returns a dead chunk's replicas that had left their chain, which would otherwise take space in a quarantine. Finding
-/// them takes a look at every server, so they follow the `listed` ones.
+/// them takes a look at every server, so none is returned until the deletion of the `listed` ones is confirmed.
 fn dropped_replicas(
     round: &Round<'_>,
     chunk: ChunkId,

@@ -48,7 +48,7 @@ fn expel_revoked(round: &mut Round<'_>) {
             && security.revoked_keys.contains(&SharedKey::Client)
             && !round.sessions.is_lapsed(session)
         {
-            // The caller proposes the lapse.
+            // This marks the session only in memory. `work` then proposes the lapse.
             round.sessions.lapsed(session, Duration::ZERO, round.now);
         }
     }

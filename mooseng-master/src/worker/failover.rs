@@ -46,8 +46,10 @@ impl Worker for FollowRegions {
             self.assessed_for = Some((rule.layout.clone(), version));
             round.ledger.sweep_rows();
         }
-        // The rule forbade removing the lost copies of these chunks, which is their first repair step.
-        if std::mem::replace(&mut self.was_protected, rule.is_protected()) && !rule.is_protected() {
+        // Protection forbade removing the lost copies of dependent chunks, which is their first repair step. Once it
+        // ends, they are assessed again.
+        let was_protected = std::mem::replace(&mut self.was_protected, rule.is_protected());
+        if was_protected && !rule.is_protected() {
             round.ledger.sweeps.request(Scope::Dependent);
         }
         let until = round.registry.congestion.silence_until(round.now);

@@ -62,8 +62,8 @@ pub(super) struct Heal {
     awaits_reports: bool,
     /// Whether more marks were due than the last step could examine.
     has_marks: bool,
-    /// The placement state seen by the last round.
-    places: Option<u64>,
+    /// The registry's placement version in the last round. A change has all rows swept.
+    placement_version: Option<u64>,
     /// Time of the next scan for aged files, valid while the encoding delay equals `encode_delay`.
     ageing_due: Duration,
     encode_delay: Duration,
@@ -104,9 +104,9 @@ impl Heal {
             || (until < led_since + FOUND_WITHIN && round.ledger.availabilities.away() > 0);
         round.ledger.has_reports = !self.awaits_reports && until >= led_since + FOUND_WITHIN;
 
-        let places = round.registry.placement_version();
-        if self.places != Some(places) {
-            self.places = Some(places);
+        let version = round.registry.placement_version();
+        if self.placement_version != Some(version) {
+            self.placement_version = Some(version);
             round.ledger.sweep_rows();
         }
     }
@@ -195,7 +195,7 @@ impl Heal {
         self.set_aside(round, unplaced);
     }
 
-    /// Takes those of the unplaced chunks off the planner's lists that no server can help.
+    /// Takes an unplaced chunk off the planner's lists if no server can help it, as opposed to the servers being busy.
     fn set_aside(&mut self, round: &mut Round<'_>, unplaced: Vec<ChunkId>) {
         let mut busy = 0;
         for chunk in unplaced {

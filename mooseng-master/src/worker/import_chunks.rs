@@ -34,6 +34,7 @@ impl ImportChunks {
         self.sweep_from = if staged.len() > STAGE_STEPS_MAX { staged.pop() } else { None };
         let mut dropped: BTreeMap<CellId, Vec<StageStep>> = BTreeMap::new();
         for StagedChunk { source, position, chunk } in staged {
+            // A cell is its own source for the replacements of lost chunks that it fetches from other cells.
             if source == round.group.cell() && !round.imports.of(source).is_wanted(position) {
                 dropped.entry(source).or_default().push(StageStep::Drop(position, chunk));
                 continue;
@@ -68,6 +69,7 @@ impl Worker for ImportChunks {
         if round.group.cell() == CellId::ROOT || round.ledger.awaits_timeline {
             return;
         }
+        // The importers are moved out for the loop, because each needs the whole round while it runs.
         let mut imports = std::mem::take(round.imports);
         for (source, importer) in imports.iter_mut() {
             let plan = importer.turn(round.now, &mut View { round, source });
@@ -114,7 +116,8 @@ fn replace_lost(round: &mut Round<'_>, mut finished: Vec<WantedExtent>) {
     }
 }
 
-/// Local transfers are sent as awaited, so that they do not queue behind those from the source.
+/// Sends the command for a transfer. One without a rate is local to this cell, and is sent as awaited, so that it does
+/// not queue behind those from the source.
 fn send(round: &mut Round<'_>, transfer: Transfer) {
     let command = match transfer {
         Transfer::Clone { server, chunk, source, rate, base, scope } => ServerCommand::Clone(
@@ -277,6 +280,7 @@ impl ImportView for View<'_, '_> {
         let seed = wanted.tag.chunk.raw() ^ wanted.inode.raw().rotate_left(32) ^ round.now.as_millis() as u64;
         let goal = &class.keep.while_written();
         let strictness = class.strictness;
+        // A server that has the base is passed as the writer, so that the placement prefers its location.
         let beside_base = self.base(wanted).and_then(|base| {
             candidates.iter().find(|candidate| position_in(&base, round.registry, candidate.server).is_some())
         });

@@ -66,7 +66,8 @@ impl Worker for FollowMembers {
             && state.imports().sources().iter().all(|(_, source)| !source.is_installing());
         let view = Departure { own, attempt, sessions: &sessions, has_nothing_unique };
         if let Some(step) = round.ledger.promotion.next_departure(round.now, &view) {
-            // The log knows only acknowledgements, and would seal a frozen member whose peers lack data.
+            // The log knows only that the peers have acknowledged a round, not whether they still have its data. It
+            // would seal a frozen member whose peers lack data, so `Stay` unfreezes the member before the answer.
             if !has_nothing_unique
                 && attempt.is_some_and(|attempt| step == Command::from(MemberCommand::Answer(attempt)))
             {
@@ -77,7 +78,8 @@ impl Worker for FollowMembers {
     }
 }
 
-/// Returns a step that brings the logged peers closer to the map. Only a tombstone evicts, since the map may lag.
+/// Returns a step that brings the logged peers closer to the map. The map may lag, so a peer is evicted only if the map
+/// records its removal, not if it merely lacks the peer.
 fn next_change(cell: CellId, members: &Members, map: &CellMap) -> Option<MemberCommand> {
     let is_new = |id: &CellId| !members.peers.contains(id) && !members.evicted.contains(id);
     let admission = map.siblings(cell).map(|sibling| sibling.id).find(is_new).map(MemberCommand::Admit);

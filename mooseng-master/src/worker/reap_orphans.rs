@@ -51,8 +51,12 @@ impl Worker for ReapOrphans {
             round.sessions.inherit_orphans(&orphans);
             orphans.into_iter().collect()
         });
+        // The open files of two kinds of sessions are unknown. An unconfirmed one is active, and may hold any orphan.
+        // An unlisted one, possibly lapsed, has never told this leader, and may hold the inherited ones. A session that
+        // is confined to no export could hold any of those.
         let unconfirmed = round.sessions.unconfirmed();
         let unlisted = round.sessions.unlisted();
+        // If the inherited orphans did not all fit, every orphan counts as inherited.
         let is_incomplete = inherited.len() == INHERITED_MAX;
         if unconfirmed.is_unconfined || (is_incomplete && unlisted.is_unconfined) {
             return;

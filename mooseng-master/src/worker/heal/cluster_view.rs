@@ -30,7 +30,8 @@ pub(super) struct RoundView<'a, 'b> {
     pub(super) unplaced: Vec<ChunkId>,
 }
 
-/// What a placement assumes of the servers, against their reports. The differences show why it fails.
+/// What a placement assumes of the servers, whatever they report. If a placement fails as they are but succeeds under
+/// an assumption, that assumption shows the obstacle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Assumed {
     Nothing,
@@ -95,6 +96,7 @@ impl<'a, 'b> RoundView<'a, 'b> {
                 candidates.iter().any(|candidate| candidate.server == to && candidate.free_bytes > 0);
             return (has_space && targets.is_free(to)).then_some(to);
         }
+        // Index 0 stands for a full copy.
         let places = self.place_or_wait(&candidates, &needs.staying, targets, |among| {
             Vec::from_iter(self.place_copy_among(chunk, needs, among, &taken).map(|server| (0, server)))
         });
@@ -112,7 +114,8 @@ impl<'a, 'b> RoundView<'a, 'b> {
             let placed = self.choose(chunk, goal, needs.strictness, candidates, taken).placed;
             placed.iter().find(|placed| placed.is_right || !only_matching).map(|placed| placed.server)
         };
-        // Copies that do not count toward a goal neither occupy its domains, nor does it need a substitute beside them.
+        // This serves one goal by itself. Copies that do not count toward it do not occupy its failure domains, and
+        // only a server that matches it is accepted, never a substitute.
         let for_own_goal = |goal: &Goal| {
             let others = Vec::from_iter(
                 candidates

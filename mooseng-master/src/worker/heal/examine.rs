@@ -80,6 +80,7 @@ impl Examiner<'_, '_> {
     /// Examines a chunk that has this row, or none.
     pub(super) fn examine(&mut self, chunk: ChunkId, row: Option<ChunkRow>) {
         let is_settled = !self.round.ledger.awaits_report(chunk, self.round.now);
+        // `assess` consumes the row, so a copy is kept, but only if regions are in use.
         let with_regions = self.round.state().regions().protection().map(|_| row.clone());
         self.assess(chunk, row);
         if let Some(row) = with_regions {
@@ -250,7 +251,11 @@ impl Examiner<'_, '_> {
         let counted = if row.is_detached() { None } else { tally };
         ledger.note(chunk, counted, next.as_ref().map(|(urgency, _)| *urgency));
         let (_, step) = next?;
-        (!was_stuck || !self.find_obstacle(chunk, &step)).then_some(step)
+        // A chunk that was stuck is set aside again if an obstacle remains.
+        if was_stuck && self.find_obstacle(chunk, &step) {
+            return None;
+        }
+        Some(step)
     }
 
     /// Records why a misplaced chunk has no step, unless it has one that waits for a writer or for another obstacle.
@@ -266,8 +271,9 @@ impl Examiner<'_, '_> {
 
     /// Sets a chunk aside if its step cannot be taken, and returns whether it did.
     pub(super) fn find_obstacle(&mut self, chunk: ChunkId, step: &Step) -> bool {
-        let obstacle = obstacle(self.round, self.runs, chunk, step);
-        obstacle.inspect(|obstacle| self.round.ledger.note_stuck(chunk, *obstacle)).is_some()
+        let Some(obstacle) = obstacle(self.round, self.runs, chunk, step) else { return false };
+        self.round.ledger.note_stuck(chunk, obstacle);
+        true
     }
 
     /// Has a chunk quiesced while writers keep it from a step that is possible. No client is granted the lease until
@@ -278,6 +284,7 @@ impl Examiner<'_, '_> {
         }
         let idle = if view.leased { &view.as_if_idle() } else { view };
         match needed_step(self.round, chunk, idle, None).1 {
+            // The guard sets the chunk aside if its step is impossible, and then its writer is left alone.
             Some((_, step)) if self.find_obstacle(chunk, &step) => {}
             Some((urgency, _)) if view.leased => {
                 self.round.ledger.quiescer.need(chunk, urgency, self.round.now)

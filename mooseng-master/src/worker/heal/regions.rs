@@ -12,8 +12,9 @@ use crate::worker::Round;
 /// returns, and replacing all its copies loads every link.
 const REGION_DELAYS: u32 = 20;
 
-/// Returns a function that corrects the standing of a server for the state of its region, given a function that
-/// computes a standing with silence counted from a given time at the earliest.
+/// Returns a function that computes a server's availability with regard to the state of its region. Its arguments are
+/// the region, and a function that computes the availability when silence counts only from a given time. A later time
+/// thus gives the server longer before its copies are replaced.
 pub(super) fn with_patience<'a>(
     round: &'a Round<'_>,
     led_since: Duration,
@@ -52,7 +53,7 @@ pub(super) fn note_dependence(
     };
     let registry = &*round.registry;
     let lag = round.limits.report_lag;
-    let check = |has_copy: &dyn Fn(ServerId, Option<ChunkVersion>) -> bool| {
+    let is_dependent_if = |has_copy: &dyn Fn(ServerId, Option<ChunkVersion>) -> bool| {
         is_dependent(rule, registry, |server| round.ledger.availabilities.of(server), chunk, row, has_copy)
     };
     let is_recent = |server: ServerId| {
@@ -61,14 +62,16 @@ pub(super) fn note_dependence(
         is_settled && heard.is_some_and(|heard| round.now.saturating_sub(heard) < lag / 2)
     };
     let is_current = |version: Option<ChunkVersion>| version.is_some_and(|version| version >= row.committed);
-    if !check(&|_, version| is_current(version)) {
+    // The chunk is safe if its reported copies suffice. It is dependent if they do not, even when every server without
+    // a recent report is assumed to have its copy. In between, it is examined again later.
+    if !is_dependent_if(&|_, version| is_current(version)) {
         round.ledger.dependent.remove(chunk);
-    } else if check(&|server, version| !is_recent(server) || is_current(version)) {
+    } else if is_dependent_if(&|server, version| !is_recent(server) || is_current(version)) {
         round.ledger.dependent.insert(chunk);
     } else {
         // Reports may be on their way. The reported versions of a chunk that is being written always lag, but a lease
         // does not prove that a copy exists: its holder may not have written since the copy was lost.
-        if row.lease.is_some() && !check(&|_, version| version.is_some()) {
+        if row.lease.is_some() && !is_dependent_if(&|_, version| version.is_some()) {
             round.ledger.dependent.remove(chunk);
         }
         if !round.ledger.is_marked(chunk) {

@@ -19,7 +19,8 @@ pub(super) fn next_step(
     shards: Option<&ShardView>,
 ) -> Assessment {
     let (tally, next) = needed_step(round, chunk, view, shards);
-    // The change would be refused, and repeated only a minute later. Closing the tail has the chunk assessed again.
+    // A change of an open tail would be refused, and repeated only a minute later. Closing the tail has the chunk
+    // assessed again.
     if next.as_ref().is_some_and(|(_, step)| step.is_change()) && is_open_tail(round, chunk) {
         return (tally, None);
     }
@@ -71,6 +72,6 @@ pub(super) fn needed_step(
 /// last one.
 pub(super) fn has_reported(round: &Round<'_>, (server, state): &(ServerId, CopyState)) -> bool {
     let heard = || round.registry.get(*server).filter(|server| !server.is_in_full_report())?.heard;
-    let is_late = |heard: Duration| round.now.saturating_sub(heard) < round.limits.report_lag / 2;
-    !matches!(state, CopyState::Lost | CopyState::Stale { .. }) || heard().is_some_and(is_late)
+    let is_recent = |heard: Duration| round.now.saturating_sub(heard) < round.limits.report_lag / 2;
+    !matches!(state, CopyState::Lost | CopyState::Stale { .. }) || heard().is_some_and(is_recent)
 }

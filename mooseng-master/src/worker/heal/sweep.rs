@@ -20,7 +20,8 @@ struct Batch {
 }
 
 impl Batch {
-    /// Adds the head of a list that begins with the batch.
+    /// Adds up to `limit` chunks of an ascending list that begins at the start of `covered`. If it reaches that limit,
+    /// `covered` shrinks to end after the last chunk taken.
     fn add(&mut self, list: impl Iterator<Item = (ChunkId, Option<ChunkRow>)>) {
         let end = self.covered.end;
         for (count, (chunk, row)) in (1..).zip(list).take_while(|(_, (chunk, _))| *chunk < end) {

@@ -11,8 +11,9 @@ use crate::repair::{Occupancy, Targets};
 pub(super) type Places = Vec<(u8, ServerId)>;
 
 impl<'a> RoundView<'a, '_> {
-    /// Returns the replicas that can start now, given a function that places them among some servers. The others wait,
-    /// because only a busy server keeps them as far from each other and from those on `staying`.
+    /// Returns the replicas that can start now, given a function that places them among some servers. A replica is left
+    /// out, and waits, if only a busy server would keep it well apart from the other new ones and from those on
+    /// `staying`.
     pub(super) fn place_or_wait(
         &self,
         candidates: &[Candidate<'a>],
@@ -20,6 +21,7 @@ impl<'a> RoundView<'a, '_> {
         targets: &Targets<'_>,
         place: impl Fn(&[Candidate<'a>]) -> Places,
     ) -> Places {
+        // Servers that have failed this chunk are used only if no other will do.
         let others = without_failing(candidates, targets);
         let needs_failing = others.len() < candidates.len() && place(&others).is_empty();
         let candidates = if needs_failing { candidates } else { &others };
@@ -33,15 +35,15 @@ impl<'a> RoundView<'a, '_> {
         };
         let free = with(Occupancy::Free);
         let busy = with(Occupancy::Busy);
-        let now = place(&free);
-        if now.is_empty() || busy.is_empty() {
-            return now;
+        let at_once = place(&free);
+        if at_once.is_empty() || busy.is_empty() {
+            return at_once;
         }
         let mut best = place(&[free, busy].concat());
-        if best.len() <= now.len()
-            && self.shared_domains(staying, &now) <= self.shared_domains(staying, &best)
+        if best.len() <= at_once.len()
+            && self.shared_domains(staying, &at_once) <= self.shared_domains(staying, &best)
         {
-            return now;
+            return at_once;
         }
         best.retain(|(_, server)| targets.is_free(*server));
         best

@@ -45,7 +45,8 @@ impl<'a> RoundView<'a, '_> {
         // A server holds at most one shard, and may also hold a full copy.
         let listed =
             view.indexes().zip(&view.listed).map(|(index, (server, state))| (*server, index, *state));
-        // Leftovers of a failed attempt have a different version and are replaced.
+        // Only replicas of this version count as present: the committed one if shards join an existing layout, and the
+        // granted one for a new layout. Leftovers of a failed attempt have a different version and are replaced.
         let made = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
         // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
         // another. Nor must the successor of a leaving shard, which waits for the lost ones.
@@ -81,6 +82,8 @@ impl<'a> RoundView<'a, '_> {
             });
         }
         let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
+        // The chunk has a code only if it is stored as shards already. Unless lost shards are being rebuilt, an absent
+        // shard that may return keeps its place.
         let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
         let away =
             view.listed.iter().filter(|(_, state)| view.code.is_some() && !are_lost && state.may_return());
@@ -150,6 +153,7 @@ impl<'a> RoundView<'a, '_> {
         }
         let open: Vec<_> = free.iter().filter(|candidate| room.has(candidate.region)).copied().collect();
         let together = self.place_together(shards, &open);
+        // A joint choice is used if it places every shard within the limits. That is tried on a copy of `room`.
         let mut left = room.clone();
         if together.len() == indexes.len()
             && together.iter().all(|(_, id)| left.take(self.round.registry.region_of(*id)))
