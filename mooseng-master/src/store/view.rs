@@ -19,7 +19,8 @@ use super::{FjallStore, KeyRange};
 
 /// The rows in the first batch of a scan, and in the largest. The view can be revoked between two batches.
 const BATCH_ROWS: (usize, usize) = (4, 1024);
-/// How often [`read_whole`] begins. One compaction revokes a view, but several in a row mean that the disk is too small.
+/// The most attempts of [`read_whole`]. One compaction may revoke a view, but several revocations in a row mean that
+/// the disk is too small.
 const READS_MAX: usize = 3;
 
 type Rows = lsm_tree::Result<Vec<InternalValue>>;
@@ -104,6 +105,7 @@ impl FjallView {
         Self { tables, store: FjallStore { dir: store.dir.clone(), engine: Arc::clone(&store.engine) } }
     }
 
+    /// Reads up to `limit` rows. A revoked view yields none, so its reader must check `is_revoked` afterwards.
     fn read(&self, range: &KeyRange, limit: usize) -> Vec<InternalValue> {
         let rows = self.tables.reader.read().as_ref().map_or(Ok(Vec::new()), |reader| reader(range, limit));
         stop_on(&self.store.dir, rows.map_err(fjall::Error::from))
@@ -113,15 +115,16 @@ impl FjallView {
 impl StoreView for FjallView {
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
         let mut start = Bound::Included(from.to_vec());
-        let mut limit = BATCH_ROWS.0;
+        let (mut limit, limit_max) = BATCH_ROWS;
         loop {
             let rows = self.read(&(start, Bound::Unbounded), limit);
             if !rows.iter().all(|row| visit(&row.key.user_key, &row.value)) {
                 return;
             }
+            // A batch that is not full is the last.
             let Some(last) = rows.get(limit - 1) else { return };
             start = Bound::Excluded(last.key.user_key.to_vec());
-            limit = BATCH_ROWS.1.min(4 * limit);
+            limit = limit_max.min(4 * limit);
         }
     }
 

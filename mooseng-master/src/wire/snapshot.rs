@@ -46,7 +46,9 @@ pub(crate) fn send(
             }
             SnapshotFrame::Rows(part) => {
                 let part = part.into_iter().map(|(key, value)| pb::SnapshotRow { key, value });
-                unsent.rows.extend(part.inspect(|row| frame_bytes += row.encoded_len()));
+                let first_new = unsent.rows.len();
+                unsent.rows.extend(part);
+                frame_bytes += unsent.rows[first_new..].iter().map(|row| row.encoded_len()).sum::<usize>();
                 None
             }
             SnapshotFrame::End(Ending { rows, hash }) => Some(pb::SnapshotEnd { rows, hash }),
