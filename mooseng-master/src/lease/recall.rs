@@ -58,6 +58,7 @@ impl LeaseTable {
         let pushed = self.pushes.part(inode, names, written(), holders.len(), now);
         let is_recalled = pushed == Part::Whole;
         let mut is_notified = false;
+        // Each other holder is sent an invalidation. It stays listed only if its lease is valid and is not recalled.
         holders.retain(|&(session, epoch)| {
             if Some(session) == by {
                 return true;
@@ -157,8 +158,9 @@ impl LeaseTable {
         Some(number)
     }
 
-    /// Recalls the files whose commits were pushed up to this number, except the `watched` ones. The lease cannot just be
-    /// dropped, because the session may have been granted it again meanwhile.
+    /// Recalls the files whose commits were pushed to a session in the invalidations up to `number`, except the
+    /// `watched` inodes. The lease cannot just be dropped, because the session may have been granted it again
+    /// meanwhile.
     pub(crate) fn recall_unwatched(&mut self, session: SessionId, epoch: u64, number: u64, watched: &[u64]) {
         let Some(client) = self.clients.get(&session).filter(|client| client.epoch == epoch) else { return };
         let pushed = client.pending.iter().take_while(|recall| recall.number <= number);
@@ -185,8 +187,9 @@ impl LeaseTable {
         })
     }
 
+    /// Makes `waits` include the leases that sessions other than `by` may still hold from an earlier leader.
     pub(super) fn wait_for_inherited(&self, waits: &mut Waits, by: Option<SessionId>, now: Duration) {
-        // No session has the number 0.
+        // No session has the number 0, so that number exempts none.
         let by = by.unwrap_or(SessionId::from_raw(0));
         waits.inherited = self.has_inherited(by, now).then_some(by);
     }

@@ -40,7 +40,7 @@ pub(crate) struct LeaseTable {
     pub(super) clients: BTreeMap<SessionId, Holder>,
     /// The holders of read leases on each object, with their epochs.
     pub(super) holders: BTreeMap<InodeId, Vec<(SessionId, u64)>>,
-    /// An upper bound on the stale entries in `holders`.
+    /// An upper bound on the stale entries in `holders`: those of ended sessions or of past epochs.
     stale: usize,
     /// The object at which the sweep for stale entries goes on.
     sweep_from: Option<InodeId>,
@@ -114,8 +114,8 @@ impl LeaseTable {
         self.clients.get(&session).is_some_and(|client| client.epoch < epoch || epoch == 0)
     }
 
-    /// Handles the first resume of an epoch. An unknown session may hold leases from an earlier leader, so it must
-    /// start another epoch.
+    /// Handles the first resume of an epoch, and returns whether its leases are valid. An unknown session may hold
+    /// leases from an earlier leader, so it must start another epoch.
     fn begin_epoch(&mut self, session: SessionId, epoch: u64, now: Duration) -> bool {
         let old = self.clients.remove(&session);
         self.unacknowledged.retain(|(_, other), _| *other != session);
@@ -127,7 +127,8 @@ impl LeaseTable {
             self.inherited.remove(&session);
         }
         if epoch > 0 {
-            self.clients.insert(session, Holder::new(epoch, old.is_none(), now));
+            let is_over = old.is_none();
+            self.clients.insert(session, Holder::new(epoch, is_over, now));
         }
         old.is_some()
     }
@@ -194,11 +195,14 @@ impl LeaseTable {
         let mut counts: Vec<usize> = self.clients.values().map(|client| client.leases).collect();
         counts.sort_unstable();
         let mut total = 0;
-        let first_beyond = counts.into_iter().find(|count| {
+        self.share = None;
+        for count in counts {
             total += count;
-            total > total_max
-        });
-        self.share = first_beyond.map(|count| (count - 1).min(LEASES_MAX));
+            if total > total_max {
+                self.share = Some((count - 1).min(LEASES_MAX));
+                break;
+            }
+        }
     }
 
     /// Forgets the read leases at the end of a term. Returns an iterator that frees their entries one by one.
@@ -217,11 +221,12 @@ impl LeaseTable {
         self.sweep_from = self.holders.range(from..).nth(SWEPT_MAX).map(|(inode, _)| *inode);
         let clients = &self.clients;
         let range = (Included(from), self.sweep_from.map_or(Unbounded, Excluded));
-        let is_unheld = |_: &InodeId, holders: &mut Vec<(SessionId, u64)>| {
+        // Removes the stale entries of an object, and returns whether it has no holder left.
+        let prune = |_: &InodeId, holders: &mut Vec<(SessionId, u64)>| {
             holders
                 .retain(|(session, epoch)| clients.get(session).is_some_and(|client| client.epoch == *epoch));
             holders.is_empty()
         };
-        self.holders.extract_if(range, is_unheld).for_each(drop);
+        self.holders.extract_if(range, prune).for_each(drop);
     }
 }

@@ -73,6 +73,8 @@ pub(crate) struct Tails {
 }
 
 impl Tails {
+    /// Begins the recovery of a file's open tail, unless it is running. Returns the wait for it; `None` if the file has
+    /// no open tail.
     fn recover(&mut self, state: &MetaState, inode: InodeId) -> Option<TailWait> {
         let tail = (inode, state.session_table().tails().get(&inode)?.opened);
         Some(TailWait { tail, progress: self.recoveries.entry(tail).or_default().progress })
@@ -106,7 +108,7 @@ impl Tails {
         self.recoveries
             .range((inode, 0)..=(inode, u64::MAX))
             .next_back()
-            .map_or(Progress::Running, |recovery| recovery.1.progress)
+            .map_or(Progress::Running, |(_, recovery)| recovery.progress)
     }
 
     /// Records that a session which does not have the file open waits to open it.
@@ -131,11 +133,12 @@ impl Tails {
 
     /// Lets a stalled recovery close the tail at the committed length.
     pub(crate) fn give_up(&mut self, inode: InodeId) {
-        for recovery in self.recoveries.range_mut((inode, 0)..=(inode, u64::MAX)) {
-            recovery.1.is_given_up = true;
+        for (_, recovery) in self.recoveries.range_mut((inode, 0)..=(inode, u64::MAX)) {
+            recovery.is_given_up = true;
         }
     }
 
+    /// Whether a wait is over, because its recovery has ended or its `Progress` has changed.
     pub(super) fn has_ended(&self, wait: &TailWait) -> bool {
         self.recoveries.get(&wait.tail).is_none_or(|recovery| recovery.progress != wait.progress)
     }
@@ -227,7 +230,11 @@ impl Tails {
                 return false;
             };
             let is_due = now >= recovery.ask_at || !recovery.lengths.is_empty();
-            if is_due && (recovery.recalled_at.is_some() || !recall(inode)) {
+            if !is_due {
+                return true;
+            }
+            let is_still_delegated = recovery.recalled_at.is_none() && recall(inode);
+            if !is_still_delegated {
                 let copies = copies_of(chunk);
                 steps.extend(
                     recovery.poll(chunk, &copies, now).into_iter().map(|step| ((inode, opened), step)),
@@ -252,10 +259,13 @@ impl Recovery {
         let silent =
             copies.iter().filter(|(server, status)| may_answer(status) && !self.lengths.contains_key(server));
         let mut steps: Vec<TailStep> = silent.map(|(server, _)| TailStep::Measure(*server, chunk)).collect();
+        // The minimum is the shortest length among the most trusted copies.
         let best = self.lengths.values().min().filter(|(trust, _)| *trust != Trust::Short);
         let is_spent = |(server, status): &(ServerId, CopyStatus)| {
             *status == CopyStatus::Lost || self.lengths.contains_key(server)
         };
+        // A usable length is proposed once all copies have answered or have had their time. Without one, the tail is
+        // closed only after the recovery has stalled, if no answer can come or an administrator has given up.
         let (is_known, shortest) = match best {
             Some((_, length)) => (steps.is_empty() || waited >= REPEAT_EVERY, Some(*length)),
             None => (
@@ -274,8 +284,11 @@ impl Recovery {
             return vec![TailStep::Close(shortest)];
         }
         let progress = if has_failed { Progress::Unreadable } else { Progress::Stalled };
-        if waited >= STALLED_AFTER && std::mem::replace(&mut self.progress, progress) == Progress::Running {
-            steps.push(TailStep::Warn);
+        if waited >= STALLED_AFTER {
+            if self.progress == Progress::Running {
+                steps.push(TailStep::Warn);
+            }
+            self.progress = progress;
         }
         steps
     }

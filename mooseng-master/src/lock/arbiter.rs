@@ -108,7 +108,7 @@ pub(crate) struct Arbiter {
     pub(crate) counts: LockCounts,
 }
 
-/// Returns the holders that conflict with a lock, if all of them are lapsed.
+/// Returns the holders that conflict with a lock if all of them are lapsed, and otherwise none.
 fn lapsed_holders(state: &MetaState, held: &LockTable, lock: &Lock) -> Vec<SessionId> {
     let lapsed =
         |lock: Lock| state.session_table().session_lapsed_at(lock.owner.session).map(|_| lock.owner.session);
@@ -116,6 +116,8 @@ fn lapsed_holders(state: &MetaState, held: &LockTable, lock: &Lock) -> Vec<Sessi
 }
 
 impl Contended {
+    /// Whether requests must wait for a revoked writer's chunks to get a new version. The first such call starts the
+    /// wait, which lasts at most `FENCING_MAX`.
     fn is_fencing(&mut self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
         if !state.session_table().has_unfenced_chunks(inode) {
             self.fencing_since = None;
@@ -204,6 +206,7 @@ impl Arbiter {
         Ok(())
     }
 
+    /// Lets the waiter at `place` go on waiting, or removes it if that would be a deadlock.
     fn wait_or_deadlock(&mut self, state: &MetaState, inode: InodeId, place: (u64, LockOwner)) -> Verdict {
         let blockers = |owner| {
             let all = (owner, InodeId::from_raw(0), 0)..=(owner, InodeId::from_raw(u64::MAX), u64::MAX);
@@ -221,7 +224,8 @@ impl Arbiter {
         Verdict::Deadlock
     }
 
-    /// Lets a waiter's request stand by, unless its client may need to release or set another lock on the file meanwhile.
+    /// Lets a waiter's request stand by, unless its client may need to release or set another lock on the file
+    /// meanwhile. Returns whether it stands by.
     pub(crate) fn stand_by(
         &mut self,
         state: &MetaState,
@@ -344,16 +348,17 @@ impl Arbiter {
         }
         if contended.obstacles.is_empty() && !contended.is_fencing(state, inode, now) {
             let callers = std::mem::take(&mut contended.callers).into_keys();
-            let ready = contended.queue.ready(&file.table, now).into_iter();
-            let new = ready.filter(|waiter| {
-                contended.notified.insert((waiter.ticket, waiter.lock.owner))
-                    && !self.standbys.wake(inode, waiter, Turn::Due)
-            });
-            signals.extend(
-                new.map(|waiter| waiter.lock.owner.session)
-                    .chain(callers)
-                    .map(|session| (session, Signal::Ready)),
-            );
+            for waiter in contended.queue.ready(&file.table, now) {
+                if !contended.notified.insert((waiter.ticket, waiter.lock.owner)) {
+                    continue;
+                }
+                // A request that stands by is dispatched again, so its client need not repeat it.
+                let is_woken = self.standbys.wake(inode, &waiter, Turn::Due);
+                if !is_woken {
+                    signals.push((waiter.lock.owner.session, Signal::Ready));
+                }
+            }
+            signals.extend(callers.map(|session| (session, Signal::Ready)));
         }
         self.drop_if_idle(inode);
         signals

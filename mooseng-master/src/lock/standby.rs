@@ -81,7 +81,9 @@ impl Standbys {
         let found = standby.filter(|standby| {
             (standby.inode, standby.ticket, standby.turn) == (inode, waiter.ticket, Turn::Awaited)
         });
-        found.map(|standby| standby.turn = turn).is_some()
+        let Some(standby) = found else { return false };
+        standby.turn = turn;
+        true
     }
 
     /// Forgets the requests whose connections have closed.

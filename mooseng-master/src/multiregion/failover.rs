@@ -37,9 +37,11 @@ const BLOCKED_MAX: usize = 1024;
 const ACT_WITHIN: Duration = Duration::from_secs(2);
 /// How long a region that was silent must serve before it is back.
 const BACK_AFTER: Duration = Duration::from_secs(3);
-/// The first and the longest wait for a region that only chains failed to reach. It doubles with each relapse.
+/// The first and the longest wait before a region is used again that was not silent, but that chains failed to reach.
+/// The wait doubles with each relapse.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(80));
-/// The least time for which one end of a cut link stays the loser. It lets the other end's writers try again.
+/// The least time for which the region at one end of a cut link stays degraded. It lets the other end's writers try
+/// again.
 const TURN_MIN: Duration = Duration::from_secs(4);
 /// A region that is lost again within this time of its return has relapsed.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(30);
@@ -136,7 +138,7 @@ struct BlockedWrite {
     region: String,
     first: Duration,
     last: Duration,
-    /// When it had first lasted long enough.
+    /// When the failure was first seen to have lasted for `BLOCKED_AFTER`.
     proven: Option<Duration>,
 }
 
@@ -226,19 +228,21 @@ impl Failover {
         if *state == RegionState::Recovering { Advice::Shrink } else { Advice::Wait }
     }
 
-    /// Records a chain's failure. Returns since when it has lasted long enough to act on.
+    /// Records a chain's failure. Returns since when it has lasted long enough to act on; `None` if it has not, or if
+    /// there is no room to record it.
     fn complain(&mut self, now: Duration, blocked: Blocked<'_>) -> Option<Duration> {
         let Blocked { chunk, committed, region, .. } = blocked;
         if self.complaints.len() >= BLOCKED_MAX && !self.complaints.contains_key(&chunk) {
-            // Any blocked chain is as good a witness as another.
-            let oldest = self.complaints.iter().min_by_key(|(_, complaint)| complaint.last)?;
-            if within(oldest.1.last, now, LOST_AFTER) {
+            // Any blocked chain is enough evidence of a failure, so a full table gives up only an entry that has not
+            // been reported lately.
+            let (&oldest, complaint) = self.complaints.iter().min_by_key(|(_, complaint)| complaint.last)?;
+            if within(complaint.last, now, LOST_AFTER) {
                 return None;
             }
-            let oldest = *oldest.0;
             self.complaints.remove(&oldest);
         }
-        // A second witness replaces the second attempt, which a change of leader would otherwise repeat.
+        // With `Cut`, the masters' own loss of contact confirms the failure. The record is backdated to spare the
+        // writer a second attempt, which every change of leader would otherwise repeat.
         let first = if blocked.fault == Fault::Cut { now.saturating_sub(RETRY_UNTIL) } else { now };
         let new = || BlockedWrite { committed, region: region.to_owned(), first, last: now, proven: None };
         let complaint = self.complaints.entry(chunk).or_insert_with(new);
@@ -266,8 +270,9 @@ impl Failover {
         if let Some(region) = lost {
             return Some(RegionState::Degraded { region: region.to_owned(), by_operator: false });
         }
-        let needs_leave = self.server_failed.is_some_and(|at| within(at, now, ACT_WITHIN));
-        let is_exposed = needs_leave || seen.chunks == Chunks::Dependent || seen.regions.len() < 2;
+        // `advise` lets a writer drop a failed server from its chain only in the state `Recovering`.
+        let must_shrink_chain = self.server_failed.is_some_and(|at| within(at, now, ACT_WITHIN));
+        let is_exposed = must_shrink_chain || seen.chunks == Chunks::Dependent || seen.regions.len() < 2;
         match seen.state {
             RegionState::Protected if is_exposed => Some(RegionState::Recovering),
             RegionState::Recovering if !is_exposed && seen.chunks == Chunks::Clean => {

@@ -128,9 +128,9 @@ pub fn choose(request: &PlacementRequest<'_>) -> Choice {
     let servers = servers_of(request);
     let mut rng = Rng::new(request.seed);
     let topology = Topology::of(servers.iter());
-    let right = problem(request, &servers, &topology, &slots, false);
-    let outcome = assign(request, &right, &slots, &mut rng);
-    choice::explain(request, &right, outcome, &mut rng)
+    let matching = problem(request, &servers, &topology, &slots, false);
+    let outcome = assign(request, &matching, &slots, &mut rng);
+    choice::explain(request, &matching, outcome, &mut rng)
 }
 
 /// Chooses servers for the shards with these indexes. Those in `taken` have other shards, so they occupy their domains,
@@ -143,8 +143,8 @@ pub(crate) fn choose_shards(request: &PlacementRequest<'_>, indexes: &[u8]) -> V
     let slots = Slots { copies: indexes.iter().map(required).collect(), taken: Use::Counted };
     let servers = servers_of(request);
     let topology = Topology::of(servers.iter());
-    let right = problem(request, &servers, &topology, &slots, false);
-    let mut pairs = assign(request, &right, &slots, &mut Rng::new(request.seed)).pairs;
+    let matching = problem(request, &servers, &topology, &slots, false);
+    let mut pairs = assign(request, &matching, &slots, &mut Rng::new(request.seed)).pairs;
     pairs.sort_unstable();
     pairs.into_iter().map(|(shard, server)| (indexes[shard], servers[server].server)).collect()
 }
@@ -166,22 +166,23 @@ fn servers_of<'a>(request: &PlacementRequest<'a>) -> Vec<Candidate<'a>> {
 /// Assigns matching servers, and then others as far as the strictness allows.
 fn assign(
     request: &PlacementRequest<'_>,
-    right: &Problem<'_>,
+    matching: &Problem<'_>,
     slots: &Slots<'_>,
     rng: &mut Rng,
 ) -> choice::Outcome {
     let strictness = request.goal.strictness().unwrap_or(request.strictness);
-    let mut pairs = draw(right, &near_writer(request, right), rng);
+    let mut pairs = draw(matching, &near_writer(request, matching), rng);
+    // The missing copies wait if more of them would get a matching server once no server is overloaded.
     let must_wait = pairs.len() < slots.copies.len() && strictness != Strictness::Loose && {
-        let later = problem(request, right.servers, right.topology, slots, true);
-        let all: Vec<usize> = (0..right.servers.len()).collect();
+        let later = problem(request, matching.servers, matching.topology, slots, true);
+        let all: Vec<usize> = (0..matching.servers.len()).collect();
         later.solve(&[], &all).pairs.len() > pairs.len()
     };
     let matched = pairs.len();
     if strictness != Strictness::Strict && !must_wait {
         // Any server is better than none. One that violates the goal's separation rule is the last resort.
         for distinguish in [request.goal.distinguish(), None] {
-            substitute(request, right, slots, distinguish, &mut pairs, rng);
+            substitute(request, matching, slots, distinguish, &mut pairs, rng);
         }
     }
     choice::Outcome { pairs, matched, must_wait }
@@ -190,7 +191,7 @@ fn assign(
 /// Assigns any available server to the copies that have none.
 fn substitute(
     request: &PlacementRequest<'_>,
-    right: &Problem<'_>,
+    matching: &Problem<'_>,
     slots: &Slots<'_>,
     distinguish: Option<&Distinguish>,
     pairs: &mut Pairs,
@@ -202,7 +203,7 @@ fn substitute(
     }
     let strictness = request.goal.strictness().unwrap_or(request.strictness);
     let open = Slots { copies: vec![&LabelExpression::ANY; missing.len()], taken: slots.taken };
-    let mut rest = problem(request, right.servers, right.topology, &open, strictness == Strictness::Loose);
+    let mut rest = problem(request, matching.servers, matching.topology, &open, strictness == Strictness::Loose);
     rest.distinguish = distinguish;
     for (_, server) in pairs.iter() {
         rest.uses[*server] = Use::Counted;
@@ -215,6 +216,7 @@ fn without(copies: usize, pairs: &[(usize, usize)]) -> Vec<usize> {
     (0..copies).filter(|copy| pairs.iter().all(|(placed, _)| placed != copy)).collect()
 }
 
+/// Builds the problem of matching the copies in `slots` with `servers`, which begin with the taken ones.
 fn problem<'a>(
     request: &PlacementRequest<'a>,
     servers: &'a [Candidate<'a>],
@@ -253,7 +255,9 @@ fn draw(problem: &Problem<'_>, near: &[usize], rng: &mut Rng) -> Pairs {
     // A random server order lets each of several equally good plans be found.
     let order = capacity::order(&tickets(problem, |_| true), rng);
     let best = problem.solve(&[], &order);
-    let is_taken = |pair: &(usize, usize)| problem.uses[pair.1] == Use::Taken;
+    // The pairs in `fixed` are settled, and the copies in `open` get their servers drawn anew. A pair is a copy and a
+    // server, by their indexes in `problem`.
+    let is_taken = |&(_, server): &(usize, usize)| problem.uses[server] == Use::Taken;
     let (mut fixed, mut open): (Pairs, Pairs) = best.pairs.iter().partition(|pair| is_taken(pair));
     let nearest = capacity::order(&tickets(problem, |server| near.contains(&server)), rng);
     let mut nearest = nearest.iter().flat_map(|server| open.iter().map(|(copy, _)| (*copy, *server)));

@@ -78,8 +78,9 @@ pub struct Candidate<'a> {
 pub struct LeaderPlacement {
     /// The voters that are better placed, with whether they reach more regions, and since when.
     better: BTreeMap<MasterId, (bool, Duration)>,
-    /// The number of recent transfers, and the time of the last.
-    transfers: (u32, Duration),
+    /// The number of recent transfers.
+    transfers: u32,
+    last_transfer: Duration,
 }
 
 impl LeaderPlacement {
@@ -100,25 +101,29 @@ impl LeaderPlacement {
         let better = || others.iter().filter(|other| score(other) > score(&leader));
         let ids: BTreeSet<MasterId> = better().map(|candidate| candidate.id).collect();
         self.better.retain(|id, _| ids.contains(id));
-        if now.saturating_sub(self.transfers.1) >= CALM_AFTER {
-            self.transfers.0 = 0;
+        if now.saturating_sub(self.last_transfer) >= CALM_AFTER {
+            self.transfers = 0;
         }
-        let factor = 1 << self.transfers.0.min(DOUBLINGS_MAX);
+        let factor = 1 << self.transfers.min(DOUBLINGS_MAX);
+        // This also starts a candidate's wait, and restarts it when the kind of its advantage changes.
         let is_due = |candidate: &&Candidate<'_>| {
             let reaches_more = candidate.reach > leader.reach;
-            let seen = self.better.entry(candidate.id).or_insert((reaches_more, now));
-            if seen.0 != reaches_more {
-                *seen = (reaches_more, now);
+            let (reached_more, since) = self.better.entry(candidate.id).or_insert((reaches_more, now));
+            if *reached_more != reaches_more {
+                *reached_more = reaches_more;
+                *since = now;
             }
-            now.saturating_sub(seen.1) >= factor * if reaches_more { RECONNECT_AFTER } else { PREFER_AFTER }
+            now.saturating_sub(*since) >= factor * if reaches_more { RECONNECT_AFTER } else { PREFER_AFTER }
         };
         let to = better().filter(is_due).max_by_key(|candidate| score(candidate))?.id;
         self.better.clear();
-        self.transfers = (self.transfers.0.saturating_add(1), now);
+        self.transfers = self.transfers.saturating_add(1);
+        self.last_transfer = now;
         Some(to)
     }
 }
 
+/// Ranks a region as a place for the leader; higher is better.
 fn rank(regions: &Regions, region: &str) -> u8 {
     if regions.state.degraded() == Some(region) {
         0

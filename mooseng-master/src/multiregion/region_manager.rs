@@ -248,6 +248,7 @@ impl RegionManager {
     /// Returns the last known round-trip time between two regions.
     #[must_use]
     pub fn rtt(&self, one: &str, other: &str) -> Option<Duration> {
+        // The receiver of a link measures it. This master is not among its own peers.
         let measured = |(from, to): (u64, u64)| match self.peers.get(&to) {
             None => self.peers.get(&from)?.rtt(),
             Some(peer) => peer.last.as_ref()?.links.iter().find(|link| link.from == from)?.rtt,
@@ -344,7 +345,8 @@ impl RegionManager {
     /// Returns all pairs of a master in one region and another master in the other.
     fn pairs(&self, from: &str, to: &str) -> impl Iterator<Item = (u64, u64)> {
         let pairs = self.masters().flat_map(|one| self.masters().map(move |other| (one, other)));
-        let wanted = pairs.filter(move |(one, other)| one.1 == from && other.1 == to && one.0 != other.0);
-        wanted.map(|(one, other)| (one.0, other.0))
+        pairs.filter_map(move |((one, one_region), (other, other_region))| {
+            (one_region == from && other_region == to && one != other).then_some((one, other))
+        })
     }
 }

@@ -27,7 +27,7 @@ struct WantedSource {
     failed_at: Option<Duration>,
     /// Since when failed readers have had no offer.
     waiting_since: Duration,
-    /// The last offer of each cell with its time, the next to be used first.
+    /// The last offer of each cell, with the time at which it arrived. The first in the list is used next.
     offers: Vec<(ExtentSource, Duration)>,
 }
 

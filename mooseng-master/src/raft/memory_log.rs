@@ -86,11 +86,12 @@ impl MemoryLog {
     pub(super) fn purge(&mut self, durable: u64, all_have: u64, in_flight: Option<u64>) -> Vec<Entry> {
         let mut purged = Vec::new();
         loop {
-            let many = self.bytes > self.keep_bytes;
-            let far_too_many = self.bytes > self.keep_bytes.saturating_mul(KEEP_BEHIND_SNAPSHOT);
+            let is_too_large = self.bytes > self.keep_bytes;
+            let is_far_too_large = self.bytes > self.keep_bytes.saturating_mul(KEEP_BEHIND_SNAPSHOT);
             let goes = |entry: &mut Entry| {
-                let needed = in_flight.is_some_and(|last| entry.index > last) && !far_too_many;
-                entry.index <= durable && (entry.index <= all_have || (many && !needed))
+                // The receiver of the snapshot will need the entries that follow it.
+                let needed = in_flight.is_some_and(|last| entry.index > last) && !is_far_too_large;
+                entry.index <= durable && (entry.index <= all_have || (is_too_large && !needed))
             };
             let Some(entry) = self.entries.pop_front_if(goes) else { return purged };
             self.purged = (entry.index, entry.term);

@@ -118,6 +118,7 @@ pub struct Node {
     /// The last index of the log at two recent times, the older first.
     recent_ends: [(Duration, u64); 2],
     last_tick: Duration,
+    /// Until this time, after a restart or a resignation, this master neither votes nor stands for election.
     silent_until: Duration,
     lease: Lease,
     quorum_first: QuorumFirst,
@@ -134,6 +135,7 @@ pub struct Node {
     /// The numbers of the last output that needed persisting, and of the last output of any kind.
     submitted: u64,
     last_number: u64,
+    /// The number of the last output that is durable.
     persisted: u64,
     /// The first output that is not yet durable, and when it was first seen waiting.
     stalled: Option<(u64, Duration)>,
@@ -305,7 +307,8 @@ impl Node {
 
     fn refuse(&mut self, message: &eraftpb::Message, error: BadMessage) {
         let whose = (message.from, message.term);
-        if std::mem::replace(&mut self.refused, whose) != whose {
+        if self.refused != whose {
+            self.refused = whose;
             tracing::warn!(%error, from = message.from, term = message.term, "dropped an invalid peer message");
         }
     }

@@ -67,10 +67,10 @@ pub(super) fn check_snapshot(message: &eraftpb::Message, own: u64) -> Result<(),
     }
     let metadata = message.get_snapshot().get_metadata();
     let state = metadata.get_conf_state();
-    let listed = (1..=COUNTER_MAX).contains(&metadata.index) && (1..=message.term).contains(&metadata.term);
+    let is_in_range = (1..=COUNTER_MAX).contains(&metadata.index) && (1..=message.term).contains(&metadata.term);
     let members: BTreeSet<u64> = state.voters.iter().chain(&state.learners).copied().collect();
     let distinct = members.len() == state.voters.len() + state.learners.len() && !members.contains(&0);
-    if !listed {
+    if !is_in_range {
         bad("snapshot")
     } else if !distinct || state.voters.is_empty() || !members.contains(&own) {
         bad("voters")

@@ -8,16 +8,16 @@ use mooseng_types::{Attributes, InodeId};
 /// The files in each of two generations.
 const FILES_MAX: usize = 1 << 15;
 
-/// Content versions of a file, each of which begins with the one before.
+/// A range of content versions of a file, in which the content of each is a prefix of the next.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     first: u64,
     last: u64,
-    /// The length at the last.
+    /// The file's length at version `last`.
     size: u64,
 }
 
-/// The runs, by file.
+/// The runs, by file. When `young` is full it replaces `old`, which forgets the files that have not grown since.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
     young: BTreeMap<InodeId, Run>,
@@ -59,7 +59,7 @@ impl Growth {
     /// Records an applied commit.
     pub(crate) fn committed(&mut self, after: &Attributes, chunks: &[CommittedChunk]) {
         let continues = |run: &Run| run.last + 1 == after.content_version && only_extends(chunks, run.size);
-        // A commit without chunks may leave the version to another kind of change.
+        // A commit without chunks need not raise the content version, so another kind of change may have raised it.
         let has_counted = |run: &Run| !chunks.is_empty() && after.size >= run.size;
         if let Some(run) = self.run(after.inode).filter(continues).filter(has_counted) {
             self.set(after.inode, Run { last: after.content_version, size: after.size, ..run });

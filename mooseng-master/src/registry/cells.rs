@@ -23,6 +23,7 @@ pub(super) struct Kept {
 
 /// Returns the chunk ids of a cell.
 pub(crate) fn chunk_ids(cell: CellId) -> Range<ChunkId> {
+    // A cell's ids form one range, in which its root inode is the second.
     let first = |cell: CellId| cell.root().raw() - 1;
     let next = cell.raw().checked_add(1).map_or(u64::MAX, |next| first(CellId::from_raw(next)));
     ChunkId::from_raw(first(cell))..ChunkId::from_raw(next)

@@ -76,7 +76,8 @@ pub struct Promotion {
 impl Promotion {
     /// Records a session's answer to the current attempt. `error` is empty if it has flushed everything.
     pub fn flushed(&mut self, session: SessionId, attempt: u64, error: &str) {
-        if std::mem::replace(&mut self.answers_to, attempt) != attempt {
+        if self.answers_to != attempt {
+            self.answers_to = attempt;
             self.answers.clear();
         }
         let error = &error[..error.floor_char_boundary(mooseng_meta::event::TEXT_MAX)];
@@ -123,8 +124,10 @@ impl Promotion {
 
     /// Returns the time since this leader first saw the stage.
     fn time_in_stage(&mut self, own: RoleState, now: Duration) -> Duration {
-        let known = self.entered.filter(|entered| (entered.0, entered.1) == (own.stage, own.attempt));
-        let since = known.map_or(now, |entered| entered.2);
+        let since = match self.entered {
+            Some((stage, attempt, since)) if stage == own.stage && attempt == own.attempt => since,
+            _ => now,
+        };
         self.entered = Some((own.stage, own.attempt, since));
         now.saturating_sub(since)
     }

@@ -25,8 +25,10 @@ pub(crate) trait RoundExtents {
 /// The progress through the extents of one round.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
+    /// The last extent that was read.
     after: Option<Position>,
-    /// The number of staged records when the last extent was read.
+    /// The number of staged records when a read last reached the end of the extents. There is no more to read until
+    /// that number changes.
     exhausted_at: Option<u64>,
     backlog: VecDeque<WantedExtent>,
     /// Where the current check continues.
@@ -67,12 +69,18 @@ impl Feed {
         self.backlog.extend(wanted);
     }
 
+    /// Checks the next extents, and queues those with a lost chunk again. Returns whether that has ended a pass over
+    /// all extents which found no loss.
     fn check(&mut self, round: &impl RoundExtents) -> bool {
         let mut wanted = round.wanted(self.checked, CHECK_MAX);
         self.checked = wanted.get(CHECK_MAX - 1).map(WantedExtent::position);
         wanted.retain(|extent| !round.is_staged(extent));
         self.has_found_loss |= !wanted.is_empty();
         self.add(wanted);
-        self.checked.is_none() && !std::mem::take(&mut self.has_found_loss)
+        if self.checked.is_some() {
+            return false;
+        }
+        let has_found_loss = std::mem::take(&mut self.has_found_loss);
+        !has_found_loss
     }
 }

@@ -27,7 +27,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 struct Running {
     server: ServerId,
     source: ExtentSource,
-    /// Set if the source is in the other cell.
+    /// The limit in bytes per second if the source is in the other cell; `None` if the source is local.
     rate: Option<u64>,
     since: Duration,
     /// The bytes that crossed the link, if the server has reported them.
@@ -104,6 +104,7 @@ impl Job {
         link.fetching.get(&self.wanted.tag).is_some_and(|at| *at != self.wanted.position())
     }
 
+    /// Takes the source's answer to a request for the extent's location.
     pub(super) fn located(&mut self, source: Option<ExtentSource>) {
         if self.locate_at.is_none() {
             return;
@@ -127,7 +128,10 @@ impl Job {
     }
 
     fn note_obstacle(&mut self, now: Duration, cause: OmitCause) {
-        let since = self.obstacle.filter(|obstacle| obstacle.0 == cause).map_or(now, |obstacle| obstacle.1);
+        let since = match self.obstacle {
+            Some((known, since, _)) if known == cause => since,
+            _ => now,
+        };
         self.obstacle = Some((cause, since, now));
     }
 
@@ -226,9 +230,10 @@ impl Job {
             }
             Err(problem) => {
                 // If only failed servers remain, their failure is the problem, and they get another chance.
-                if std::mem::take(&mut self.avoid).is_empty() {
+                if self.avoid.is_empty() {
                     self.problem = Some(problem);
                 }
+                self.avoid.clear();
                 // Space that is only set aside for running transfers may turn out to be free.
                 if self.problem == Some(ImportProblem::NoSpace) && link.in_flight_bytes == 0 {
                     self.note_obstacle(now, OmitCause::NoSpace);
@@ -260,6 +265,7 @@ impl Job {
             self.resend_at = now;
         }
         let Some(Running { server, source, rate, since, .. }) = &self.running else { return };
+        // The seconds that the transfer takes at its rate limit; 0 without a limit.
         let limited_s = self.length().checked_div(rate.unwrap_or(0)).unwrap_or(0);
         if now.saturating_sub(*since) > CLONE_TIMEOUT + Duration::from_secs(limited_s) {
             let server = *server;
@@ -277,7 +283,8 @@ impl Job {
         }
     }
 
-    /// Returns what the first server stores, and the chunk that spares it the link.
+    /// Returns what the first server stores, and a local chunk from which it can take data instead of fetching that
+    /// over the link.
     fn scope(&self, view: &impl ImportView, is_remote: bool) -> (CloneScope, Option<ExtentSource>) {
         let patched = view.patched(&self.wanted);
         let may_compare = is_remote && patched.is_none() && matches!(self.comparison, Comparison::Due);
@@ -309,7 +316,8 @@ impl Job {
         }
     }
 
-    /// Returns the source of a clone that may start now, and its rate if it is in the other cell.
+    /// Returns the source of a clone that may start now, and its rate if it is in the other cell. Such a clone is
+    /// charged to the link in full.
     fn choose_source(
         &mut self,
         now: Duration,
@@ -373,8 +381,8 @@ impl Job {
         }
     }
 
-    /// Ends the running clone, which was charged in full, and corrects that to what crossed the link. Without a report,
-    /// that is as much as it can have transferred.
+    /// Ends the running clone, which was charged to the link in full, and corrects the charge to the bytes that crossed
+    /// the link. If those are unknown, the charge is the most that the clone can have transferred.
     fn account(&mut self, now: Duration, link: &mut Link, is_complete: bool) {
         let Some(Running { since, rate: Some(_), received, .. }) = self.running.take() else { return };
         let known = received.or(is_complete.then_some(self.length()));

@@ -101,6 +101,7 @@ fn fill(weights: &[f64], sizes: &[f64], copies: f64) -> Vec<f64> {
     let mut open: Vec<usize> = (0..weights.len()).collect();
     let mut left = copies;
     loop {
+        // Each pass caps the shares that reach their limit, and leaves the remaining copies to the others.
         let weight: f64 = open.iter().map(|at| weights[*at]).sum();
         let scale = left / weight;
         let limit = |at: &usize| sizes[*at].min(most);

@@ -47,7 +47,7 @@ pub fn check_goal(goal: &Goal, regions: &Regions) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns how many data regions these are, up to the two that full copies need.
+/// Returns the number of distinct data regions among `regions`, counting only up to the two that full copies need.
 pub fn span<'r>(rule: Protection<'_>, regions: impl IntoIterator<Item = &'r str>) -> usize {
     let mut counted = regions.into_iter().filter(|region| rule.layout.holds_data(region));
     counted.next().map_or(0, |first| 1 + usize::from(counted.any(|region| region != first)))
@@ -87,7 +87,11 @@ pub fn choose_across(
     }
     let request = PlacementRequest { candidates: &all, ..*request };
     let mut choice = choose(&request);
-    while span(rule, regions_of(&request, &choice.placed)) < 2 && widen(&request, rule, &mut choice) {}
+    while span(rule, regions_of(&request, &choice.placed)) < 2 {
+        if !widen(&request, rule, &mut choice) {
+            break;
+        }
+    }
     choice
 }
 
@@ -123,6 +127,7 @@ fn widen(request: &PlacementRequest<'_>, rule: Protection<'_>, choice: &mut Choi
         span(rule, regions_of(request, &rest)) == span(rule, covered.iter().copied())
     };
     let spare = (0..choice.placed.len()).rev().find(adds_nothing);
+    // The new server takes a copy that has no server, or else replaces the spare one, or else is an extra copy.
     let slot = choice.missing.pop().map(|missing| (missing.copy, missing.asked));
     let slot =
         slot.or_else(|| spare.map(|at| choice.placed.remove(at)).map(|placed| (placed.copy, placed.asked)));
@@ -154,6 +159,8 @@ impl<'a> ShardRoom<'a> {
 
     /// Counts a shard. Returns `false` if it is one too many for its region, or outside the data regions.
     pub fn take(&mut self, region: &str) -> bool {
-        self.0.get_mut(region).filter(|left| **left > 0).map(|left| *left -= 1).is_some()
+        let Some(left) = self.0.get_mut(region).filter(|left| **left > 0) else { return false };
+        *left -= 1;
+        true
     }
 }

@@ -169,6 +169,7 @@ pub fn change(
     let first = if configured_rtt.is_zero() { RTT_DEFAULT } else { configured_rtt };
     let is_first = old.regions.is_empty() && old.rtt_max.is_zero() && !new.regions.is_empty();
     let is_last = new.regions.is_empty() && !old.regions.is_empty();
+    // Unless the operator gives a round-trip time, the first region sets one and the removal of the last resets it.
     let implied = is_first.then_some(first).or(is_last.then_some(Duration::ZERO));
     new.rtt_max = change.rtt_max.or(implied).unwrap_or(old.rtt_max);
     new.on_region_loss = change.on_region_loss.unwrap_or(old.on_region_loss);

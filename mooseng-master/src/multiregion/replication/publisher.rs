@@ -2,6 +2,9 @@
 //!
 //! A snapshot is released only by an ask that names it, as installed, given up or missing. Numbers are not reused
 //! within an epoch, so a late or repeated ask cannot release a later snapshot.
+//!
+//! The source holds up to two snapshots: the *base*, which the subscriber has acknowledged, and the *open* one, which
+//! the current round transfers. The number 0 stands for no snapshot.
 
 use std::time::Duration;
 
@@ -43,6 +46,7 @@ pub type Exported = (Vec<Bytes>, Option<Bytes>);
 struct PendingAsk {
     ask: Ask,
     arrived: Duration,
+    /// Whether the subscriber has been told that the ask waits for a cut.
     is_notified: bool,
 }
 
@@ -132,6 +136,7 @@ impl Publisher {
     }
 }
 
+/// Returns the change that an ask calls for in the held snapshots, if any.
 fn release(ask: &Ask, held: &Held) -> Option<Release> {
     let lacks_base = held.base != 0 && ask.missing_base == held.base;
     match (held.base, held.open) {

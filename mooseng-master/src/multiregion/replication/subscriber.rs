@@ -100,6 +100,7 @@ pub struct Outputs {
 /// A time at which the source had a known state: `before` earlier than `at` on the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 struct Point {
+    /// The source's epoch, and the number of the snapshot with that state.
     source: (u64, u64),
     at: Duration,
     before: Duration,
@@ -126,7 +127,9 @@ pub struct Subscriber {
     wanted_at: Option<Duration>,
     /// The base that the source is known to have recorded.
     acknowledged: u64,
+    /// The snapshot whose round is given up, which the source is asked to abandon; 0 if there is none.
     unusable: u64,
+    /// A base of the source that this cell does not equal, which the source is asked to drop; 0 if there is none.
     missing_base: u64,
     window: Option<Window>,
     /// The cut of the current round.
@@ -305,12 +308,14 @@ impl Subscriber {
                 self.unusable = 0;
             }
             if held.base != 0 && held.base != own {
+                // The source compares with a snapshot that this cell does not have, so a full round is needed.
                 if self.missing_base != held.base {
                     self.forget_asks(now);
                 }
                 self.missing_base = held.base;
                 self.due = now;
             } else if held.open != 0 && held.open != self.unusable && held.open != own {
+                // The source has a new snapshot, with which a round begins.
                 self.incoming = Some(point(held.open, held.open_age));
                 self.due = (sent + inputs.interval).saturating_sub(held.open_age);
                 let age = now.saturating_sub(sent).saturating_add(held.open_age);
@@ -318,6 +323,7 @@ impl Subscriber {
                 self.forget_asks(now);
                 return out.steps.push(Step::Begin { cut, base: held.base });
             } else if held.is_unchanged && held.open == 0 && own != 0 {
+                // The source still equalled the published round when it was asked.
                 self.confirmed = Some(point(own, Duration::ZERO));
                 self.due = sent + inputs.interval;
                 self.wanted = 0;
@@ -394,7 +400,7 @@ impl Subscriber {
         self.unanswered_since = None;
     }
 
-    /// Returns the published snapshot, if it is of the source's current epoch.
+    /// Returns the published snapshot if it is of the source's current epoch, and otherwise 0.
     fn base(&self, inputs: &Inputs) -> u64 {
         inputs.published.filter(|cut| cut.epoch == self.epoch).map_or(0, |cut| cut.snapshot)
     }

@@ -16,7 +16,8 @@ pub(crate) fn wait_for_space<T>(mut write: impl FnMut() -> io::Result<T>) -> io:
     loop {
         match write() {
             Err(error) if is_full(&error) => {
-                if !std::mem::replace(&mut is_logged, true) {
+                if !is_logged {
+                    is_logged = true;
                     tracing::error!(%error, "the log waits for space; free some on the disk of the data directory");
                 }
                 mooseng_env::restart::pause_before_retry(RETRY_EVERY);

@@ -110,6 +110,7 @@ impl BacklogHandler<'_> {
         let purged = self.raw.store().purged().0;
         let progresses = self.raw.raft.prs();
         let Backlog { members, work, is_stored, .. } = &mut self.backlog;
+        // This pass also schedules the reads. A member is dropped once it has left, has stalled or has reached the log.
         members.retain(|id, member| {
             let Some(progress) = progresses.get(*id) else { return false };
             // The sender of a snapshot has its own timeouts, and reports a failure.
@@ -128,7 +129,8 @@ impl BacklogHandler<'_> {
             }
             progress.matched < member.has.max(purged)
         });
-        if members.is_empty() && std::mem::take(is_stored) {
+        if members.is_empty() && *is_stored {
+            *is_stored = false;
             work.push(BacklogWork::Discard);
         }
         self.withhold_snapshots();
@@ -143,6 +145,7 @@ impl BacklogHandler<'_> {
             self.release(peer.raw());
             return None;
         };
+        // The entries that the member already has are left out.
         let known = entries.partition_point(|entry| entry.index <= has);
         after = entries.drain(..known).next_back().map_or(after, |entry| (entry.index, entry.term));
         (after.0 == has && !entries.is_empty()).then(|| Message {
@@ -209,7 +212,8 @@ impl BacklogHandler<'_> {
 
     fn forget_if_outdated(&mut self) {
         let term = self.raw.raft.term;
-        if std::mem::replace(&mut self.backlog.term, term) != term || !self.is_kept() {
+        if self.backlog.term != term || !self.is_kept() {
+            self.backlog.term = term;
             self.backlog.members.clear();
             self.withhold_snapshots();
         }

@@ -53,6 +53,7 @@ impl MembershipChange {
         }
     }
 
+    /// Returns the library's type of the change, and the number by which a log entry encodes it.
     fn kind(self) -> (ConfChangeType, u32) {
         match self {
             Self::Voter(_) => (ConfChangeType::AddNode, 0),
@@ -174,11 +175,12 @@ impl Node {
         let has = self.matched(peer);
         // Under load, a learner always lacks the entries in flight.
         let may_trail = self.timers.is_distant || self.raw.store().conf_state.learners.contains(&peer.raw());
-        let due = if may_trail { self.recent_ends[0].1 } else { u64::MAX };
+        let [(_, earlier_end), _] = self.recent_ends;
+        let due = if may_trail { earlier_end.min(self.last_index()) } else { self.last_index() };
         self.role() == Role::Leader
             && self.is_active(peer)
             && has >= self.raw.store().purged().0.max(1)
-            && has + CATCH_UP_LAG >= due.min(self.last_index())
+            && has + CATCH_UP_LAG >= due
     }
 
     /// Remembers where the log ended up to one election timeout ago. A distant member cannot have later entries yet.

@@ -145,6 +145,8 @@ impl Node {
         }
     }
 
+    /// Stands for election after the connection to the leader broke, once the leader's lease is over and it is this
+    /// voter's turn.
     pub(super) fn replace_lost_leader(&mut self, now: Duration) {
         let Some(mut lost) = self.lease.lost else { return };
         let replaced = self.raw.raft.leader_id != 0 && self.raw.raft.leader_id != lost.leader;
@@ -222,6 +224,7 @@ impl Node {
         }
     }
 
+    /// Renews the lease from the latest request that a majority has confirmed.
     pub(super) fn take_lease(&mut self, confirmed: &[raft::ReadState]) {
         let Some((term, at)) = confirmed.last().and_then(|state| request_of(&state.request_ctx)) else {
             return;
@@ -231,6 +234,8 @@ impl Node {
             .confirmations
             .values()
             .filter(|confirmation| confirmation.request.0 == term && confirmation.request.1 >= at);
+        // `Duration::MAX` stands for the leader's own promise. In descending order, the promise at half the number of
+        // voters is the longest that a majority has made.
         let mut promises: Vec<Duration> = others.map(|other| other.promise).chain([Duration::MAX]).collect();
         promises.sort_unstable_by(|one, other| other.cmp(one));
         // Too few are left only if the membership has just changed; the next heartbeat renews the lease.

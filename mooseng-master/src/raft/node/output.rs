@@ -102,7 +102,7 @@ impl Node {
     /// Reports that all outputs up to `number` are durable. Returns the messages that waited for that.
     pub fn persisted(&mut self, number: u64) -> Vec<Message> {
         self.persisted = self.persisted.max(number);
-        // Outputs after the last persisted one had nothing to persist.
+        // Once all that was submitted is durable, the later outputs count as durable too: they had nothing to persist.
         let durable = if self.is_persisting() { number } else { self.last_number };
         self.release(durable)
     }

@@ -86,6 +86,7 @@ impl Node {
         if waited < DEFER_MAX && self.quorum_first.deferred.len() < DEFERRED_MAX {
             return Vec::new();
         }
+        // `index` is that of the entry before the message's entries, so this means that none of them is committed yet.
         let is_slow =
             waited >= DEFER_MAX && self.commit_index() <= oldest.index && !oldest.entries.is_empty();
         if is_slow || now >= *self.quorum_first.next_race.get_or_insert(now + RACE) {
@@ -99,6 +100,7 @@ impl Node {
     /// Stops deferring messages, because a preferred voter may be gone.
     pub(super) fn stop_deferring(&mut self) {
         self.quorum_first.first.clear();
+        // A start in the distant past makes the deferred messages due at once.
         self.quorum_first.since = Some(Duration::ZERO);
     }
 
