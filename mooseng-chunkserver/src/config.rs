@@ -216,7 +216,8 @@ impl Config {
     }
 }
 
-/// Returns a label in its canonical case. Distinct capitals are refused: in MooseFS, `AB` is the labels `A` and `B`.
+/// Returns a label in its canonical case. A word of capitals without a repeated letter is refused as ambiguous, because
+/// MooseFS reads `AB` as the two labels `A` and `B`.
 fn label(word: &str) -> Result<String, ConfigError> {
     if word.len() == 1 || word.len() > Label::LENGTH_MAX {
         return Ok(word.to_owned());

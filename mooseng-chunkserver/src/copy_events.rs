@@ -102,6 +102,7 @@ struct Inbox {
     holes: Vec<schema::ConfirmedHoles>,
     described: Vec<pb::DescribedShard>,
     measured: Vec<pb::MeasuredTail>,
+    /// Whether a full report is due, because there were too many events to queue.
     overflowed: bool,
     /// Whether an event must be reported before the next heartbeat.
     urgent: bool,
@@ -145,7 +146,11 @@ impl CopyEvents {
         });
     }
 
-    /// Whether `count` events are worth recording. If not, makes a full report due, so their changes must be visible.
+    /// Chooses how a change of `count` copies is reported. Returns `true` if the caller is to record an event for each.
+    ///
+    /// If that many would overflow the queues, this schedules a full report to every master instead, and returns
+    /// `false`. That report is built from the store and may begin at once, so the caller must already have made the
+    /// change there.
     pub(crate) fn has_room_for(&self, count: u64) -> bool {
         let has_room = count <= EVENTS_MAX as u64;
         if !has_room {
@@ -172,7 +177,8 @@ impl CopyEvents {
         }
     }
 
-    /// Records the result of a clone that has only compared. The leader repeats the command if it is dropped.
+    /// Records the blocks in which a remote chunk differs from a nearby one (`repair/delta.rs`). A full queue drops the
+    /// result, and the leader then repeats its command.
     pub(crate) fn compared(&self, comparison: &schema::Comparison) {
         self.for_all(|inbox| {
             if inbox.comparisons.len() < COMPARISONS_MAX {
@@ -182,7 +188,8 @@ impl CopyEvents {
         });
     }
 
-    /// Records which holes of a reconciled copy hold only zeros. The leader repeats the command if this is dropped.
+    /// Records which holes of a reconciled copy hold only zeros. A full queue drops the answer, and the leader then
+    /// repeats its command.
     pub(crate) fn confirmed_holes(&self, holes: &schema::ConfirmedHoles) {
         self.for_all(|inbox| {
             if inbox.holes.len() < COMPARISONS_MAX {
@@ -383,6 +390,7 @@ impl Inbox {
         }
     }
 
+    /// Discards the events in favour of a full report once there are too many.
     fn bound(&mut self) {
         if self.by_replica.len() > EVENTS_MAX {
             self.by_replica.clear();

@@ -93,7 +93,8 @@ impl DiskSet {
             missing: BTreeMap::new(),
         };
         let set = Self { disk, path, inner: Mutex::new(state) };
-        // A server that has only another cluster's disks is misconfigured as a whole.
+        // A server that has only another cluster's disks is misconfigured as a whole. Locking such a disk fails, which
+        // ends the start with that error, whereas `open_disk` would start without the disk.
         if roots.iter().all(|root| set.foreign_owner(root) == Some(ForeignOwner::Cluster)) {
             for root in roots {
                 set.lock(entropy, root)?;
@@ -153,7 +154,8 @@ impl DiskSet {
         self.inner.lock().missing.get(root).map(|disk| disk.reason.clone())
     }
 
-    /// Returns the state of a missing disk that is now mounted; once per mount, since a scan that fails is not cheap.
+    /// Returns the state of a missing disk that is now mounted. It does so only once per mount, because the caller then
+    /// scans the disk, and repeating a scan that fails would be costly.
     pub(crate) fn appeared(&self, root: &Path) -> Option<DiskState> {
         self.why_missing(root)?;
         let id = read_disk_id(&*self.disk, root);
@@ -172,6 +174,7 @@ impl DiskSet {
         let mounts = Mounts::read();
         match mounts.missing(root, before.as_deref()) {
             Some(point) => Err(not_mounted(&point)),
+            // Only `/` has no parent.
             None if mounts.point_of(root).parent().is_none()
                 && self.inner.lock().mount_points.avoid_root() =>
             {

@@ -55,6 +55,8 @@ impl Space {
 pub(crate) fn choose(replica: ReplicaId, spaces: &[Space]) -> Option<usize> {
     let key = [&replica.chunk().raw().to_le_bytes()[..], &[replica.index()]].concat();
     let score = |space: &Space| {
+        // The hash's top 53 bits give a uniform number in [0, 1). With the score `weight / -ln(chance)`, each disk has
+        // the highest one with a probability that is proportional to its weight.
         let chance = (xxh3_64_with_seed(&key, space.disk as u64) >> 11) as f64 / (1_u64 << 53) as f64;
         space.free_space as f64 / -chance.max(f64::MIN_POSITIVE).ln()
     };

@@ -105,6 +105,7 @@ pub(crate) struct Store {
     index: Mutex<Index>,
     open_copies: Arc<OpenCopies<Chunk>>,
     events: Arc<CopyEvents>,
+    /// For each disk, whether its current failure has been reported.
     failure_reported: Mutex<Vec<bool>>,
     pub(crate) deliveries: DeliveryReceiver,
     pub(crate) voided_tokens: VoidedTokens,
@@ -360,9 +361,11 @@ impl Store {
                 *reported = false;
                 continue;
             }
-            if std::mem::replace(reported, true) {
+            if *reported {
                 continue;
             }
+            *reported = true;
+            // Without room for the events, this call schedules a full report instead.
             if self.events.has_room_for(disk.copies()) {
                 let number = self.number(disk);
                 let index = self.lock();
@@ -433,8 +436,9 @@ fn index_disk(
         };
         if let Some(other) = index.get(found.replica) {
             // A power cut may have restored the old name of a copy that moved to another disk.
-            let value = |chunk: &Chunk| chunk.published().map(|(version, in_doubt)| (version, !in_doubt));
-            let newer = value(&chunk) > value(&other);
+            // The higher version wins, and of two equal ones the copy that is not in doubt.
+            let rank = |chunk: &Chunk| chunk.published().map(|(version, in_doubt)| (version, !in_doubt));
+            let newer = rank(&chunk) > rank(&other);
             let loser = if newer { &other } else { &chunk };
             loser.move_duplicate_aside();
             if !newer {

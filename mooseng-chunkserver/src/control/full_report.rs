@@ -16,11 +16,11 @@ pub(super) const REPORT_MAX: usize = 10_000;
 /// A full report in progress.
 #[derive(Debug)]
 pub(super) struct FullReport {
-    /// The events that it replaces.
+    /// The events that were queued when the report began. It replaces them, and takes over their `verified` flags.
     unreported: BTreeMap<ReplicaId, CopyEvent>,
     /// The last copy so far.
     after: Option<ReplicaId>,
-    /// The damaged copies that are left, once all others are sent.
+    /// The damaged copies that are still to be sent; `None` until all intact copies have been listed.
     salvageable: Option<Vec<(ReplicaId, Salvageable)>>,
 }
 
@@ -42,6 +42,7 @@ impl FullReport {
             self.salvageable = (copies.len() < REPORT_MAX).then(|| store.list_salvageable());
         }
         if let Some(left) = &mut self.salvageable {
+            // A page has either intact copies or damaged ones.
             let count = if page.chunks.is_empty() { left.len().min(REPORT_MAX) } else { 0 };
             page.damaged = left.drain(..count).map(|copy| damaged(&copy)).collect();
             page.last = left.is_empty();

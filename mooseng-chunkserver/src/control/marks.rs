@@ -22,7 +22,8 @@ const STORE_EVERY: Duration = Duration::from_secs(30);
 pub(crate) struct Marks(Mutex<BTreeMap<u32, pb::TimelineMark>>);
 
 impl Marks {
-    /// Adopts a leader's marks, unless a forced recovery has excluded it from their cell.
+    /// Adopts a leader's marks, except those of an older epoch: a forced recovery has excluded that leader from the
+    /// cell.
     pub(crate) fn observe(&self, marks: &[pb::TimelineMark]) {
         let mut known = self.0.lock();
         for mark in marks {
@@ -54,6 +55,7 @@ pub(crate) struct MarkFile {
     path: PathBuf,
     stored: Vec<pb::TimelineMark>,
     next_write: Duration,
+    /// Whether the last write has failed. Only the first failure in a row is logged.
     has_failed: bool,
 }
 
@@ -88,7 +90,8 @@ impl MarkFile {
                 self.next_write = now.saturating_add(STORE_EVERY);
                 self.has_failed = false;
             }
-            Err(error) if !std::mem::replace(&mut self.has_failed, true) => {
+            Err(error) if !self.has_failed => {
+                self.has_failed = true;
                 tracing::warn!(path = %self.path.display(), %error, "failed to store the masters' marks; retrying");
             }
             Err(_) => {}

@@ -57,10 +57,12 @@ impl MasterList {
         }
     }
 
-    /// Takes the list from a leader's reply. Returns `false`, and changes nothing, if the reply comes from an older copy
-    /// of the root cell than an earlier one.
+    /// Takes the list from the reply of any cell's leader. Returns `false`, and changes nothing, if that master's view
+    /// of the root cell is older than the one from which the current list came.
     pub(crate) fn learn(&mut self, reply: &pb::HeartbeatReply) -> bool {
         let position = (reply.epoch, reply.root_index);
+        // The list is part of the root cell's state. `follows_root` means that the sender does not lead that cell, so
+        // its list may be out of date. The list of the root cell's own leader is always taken.
         if reply.follows_root && position < self.position {
             return false;
         }

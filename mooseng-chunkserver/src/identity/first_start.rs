@@ -139,7 +139,7 @@ fn is_unused(disk: &dyn Disk, config: &Config, to: ClusterId, server: ServerUuid
         && config.disks.iter().all(|root| is_free(root))
 }
 
-/// Copies are in the directories directly below the root. A disk that cannot be listed may have some.
+/// Whether no directory directly below the root has a file of a copy. A disk that cannot be listed may have some.
 fn has_no_copies(disk: &dyn Disk, root: &Path) -> bool {
     let all = |directory: &Path, holds: &dyn Fn(&Path) -> bool| match disk.list(directory) {
         Ok(entries) => entries.iter().all(|entry| holds(entry)),

@@ -35,7 +35,7 @@ struct Section {
     source: Option<Place>,
     /// `None` once the base is known to lack it.
     base: Option<Place>,
-    /// The digest at the source.
+    /// The digest at the source; that of zeros until the source has sent another.
     digest: Digest,
     /// The digest in the base, if it is known.
     base_digest: Option<Digest>,
@@ -91,27 +91,36 @@ impl Delta {
         }
         let mut replicas = Vec::new();
         let source = Layout::of(command, &mut replicas)?;
-        if replicas.iter().any(|replica| replica.attempts == 0) {
+        // A data shard that no server has must be decoded, which only a whole read does.
+        if replicas.iter().any(|replica| replica.addresses.is_empty()) {
             return None;
         }
         let first_of_base = replicas.len();
         let base = command.base.as_ref().and_then(|base| Layout::of(base, &mut replicas));
         let mut sections = Vec::new();
         let mut offset = 0;
+        // A clone that produces a patch wants only these ranges, and zeros elsewhere. An empty list means the whole
+        // chunk.
         let only = convert::ranges(&command.only).ok()?;
         let compares = command.compares && base.is_some();
+        // A section ends where the source or the base continues in another place, or a wanted range begins or ends.
         while offset < command.length {
-            let (source, end) = source.locate(offset);
-            let (base, base_end) = base.as_ref().map_or((None, end), |base| base.locate(offset));
-            let (is_wanted, wanted_end) = match only.overlapping(offset..end).next() {
+            let (in_source, source_end) = source.locate(offset);
+            let (in_base, base_end) = base.as_ref().map_or((None, source_end), |base| base.locate(offset));
+            let (is_wanted, wanted_end) = match only.overlapping(offset..source_end).next() {
                 Some(range) if range.start <= offset => (true, range.end),
                 Some(range) => (false, range.start),
-                None => (only.is_empty(), end),
+                None => (only.is_empty(), source_end),
             };
-            let length = end.min(base_end).min(wanted_end).min(command.length) - offset;
-            let source = if is_wanted { source } else { None };
-            let base_digest = base.is_none().then_some(digest::ZEROS);
-            sections.push(Section { length, source, base, digest: digest::ZEROS, base_digest });
+            let length = source_end.min(base_end).min(wanted_end).min(command.length) - offset;
+            sections.push(Section {
+                length,
+                source: if is_wanted { in_source } else { None },
+                base: in_base,
+                digest: digest::ZEROS,
+                // Bytes that the base does not store count as zeros, so their digest needs no request.
+                base_digest: in_base.is_none().then_some(digest::ZEROS),
+            });
             offset += length;
         }
         let mut delta = Self {
@@ -131,6 +140,7 @@ impl Delta {
 
     /// Returns where this phase reads a section, if it does.
     fn place_of(&self, section: &Section) -> Option<Place> {
+        // `attempts` counts the attempts that are left, so a replica with none has been given up.
         let base = section.base.filter(|place| self.replicas[place.replica].attempts > 0);
         match self.phase {
             Phase::SourceDigests => section.source,
@@ -144,9 +154,10 @@ impl Delta {
     /// Ends a comparison once all digests are known. Returns the changed blocks if they are at most half of the chunk;
     /// otherwise the delta continues.
     pub(crate) fn take_changes(&mut self) -> Option<ByteRanges> {
-        if self.phase != Phase::Data || !std::mem::take(&mut self.compares) {
+        if self.phase != Phase::Data || !self.compares {
             return None;
         }
+        self.compares = false;
         let mut changed = ByteRanges::new();
         let mut offset = 0;
         for section in &self.sections {
@@ -155,24 +166,29 @@ impl Delta {
             }
             offset += section.length;
         }
-        (changed.iter().map(|range| range.end - range.start).sum::<u32>() <= offset / 2).then_some(changed)
+        let changed_bytes: u32 = changed.iter().map(|range| range.end - range.start).sum();
+        (changed_bytes <= offset / 2).then_some(changed)
     }
 
-    /// Lists the steps of this phase.
+    /// Groups the sections that this phase still has to read into steps, each of which is one request to one replica.
+    ///
+    /// Data must arrive in the order of the chunk, so a step for data covers consecutive sections that are also
+    /// adjacent in the replica. Digests may arrive in any order, so a step for digests covers any sections of its
+    /// replica.
     fn plan(&mut self) {
         let is_data = self.phase == Phase::Data;
         let remaining = self.sections.iter().enumerate().skip(self.assembled);
         let mut places: Vec<_> =
-            remaining.filter_map(|(at, section)| Some((at, self.place_of(section)?))).collect();
+            remaining.filter_map(|(index, section)| Some((index, self.place_of(section)?))).collect();
         if !is_data {
             places.sort_by_key(|(_, place)| place.replica);
         }
         self.steps.clear();
-        for (at, Place { replica, offset: from }) in places {
-            let to = from + self.sections[at].length;
+        for (index, Place { replica, offset: from }) in places {
+            let to = from + self.sections[index].length;
             let fits = |step: &Step| {
                 let is_next =
-                    step.sections.last().is_some_and(|last| last + 1 == at) && step.ranges[0].to == from;
+                    step.sections.last().is_some_and(|last| last + 1 == index) && step.ranges[0].to == from;
                 if is_data {
                     is_next && to - step.ranges[0].from <= READ_LENGTH
                 } else {
@@ -183,12 +199,14 @@ impl Delta {
             else {
                 self.steps.push_back(Step {
                     replica,
-                    sections: vec![at],
+                    sections: vec![index],
                     ranges: vec![pb::ByteRange { from, to }],
                 });
                 continue;
             };
-            step.sections.push(at);
+            step.sections.push(index);
+            // A server returns one digest for each block that a range touches. Two sections of one block therefore keep
+            // separate ranges, or they would get a single digest.
             match step.ranges.last_mut() {
                 Some(last) if last.to == from && (is_data || from.is_multiple_of(BLOCK)) => last.to = to,
                 _ => step.ranges.push(pb::ByteRange { from, to }),
@@ -273,7 +291,8 @@ impl Delta {
         let is_base = self.reads_base();
         let Some(step) = self.steps.pop_front() else { return false };
         let replica = &self.replicas[step.replica];
-        // A comparison relies on the base's digests alone.
+        // A reply from the base normally needs no check, because its data must match the source's digests. A comparison
+        // reads no data that would expose a wrong digest, so it checks the base's replies like those of the source.
         let is_sound = (is_base && !self.compares)
             || (reply.version == replica.version
                 && reply.copy_length >= replica.length_min
@@ -294,26 +313,34 @@ impl Delta {
         true
     }
 
+    /// Stores the digests of a step's sections. Returns `false` if the reply has the wrong length.
     fn take_digests(&mut self, step: &Step, piece: &[u8]) -> bool {
         if piece.len() != self.reply_bytes(step) {
             return false;
         }
         let digests: &[Digest] = piece.as_chunks().0;
-        for (at, found) in step.sections.iter().zip(digests) {
-            let section = &mut self.sections[*at];
+        for (index, found) in step.sections.iter().zip(digests) {
+            let section = &mut self.sections[*index];
             if self.phase == Phase::SourceDigests {
                 section.digest = *found;
-                section.source.take_if(|_| *found == digest::ZEROS);
+                if *found == digest::ZEROS {
+                    section.source = None;
+                }
             } else {
                 section.base_digest = Some(*found);
-                section.base.take_if(|_| *found != section.digest);
+                if *found != section.digest {
+                    section.base = None;
+                }
             }
         }
         true
     }
 
+    /// Appends a step's data to the output. Returns `false`, and appends nothing, if the reply is incomplete or the
+    /// base's data differs from the source's.
     fn take_data(&mut self, step: &Step, reply: &pb::ReadChunkReply, piece: &[u8]) -> bool {
         let pb::ByteRange { from, to } = step.ranges[0];
+        // The piece may begin before the range. Bytes beyond the end of the replica are not sent, and read as zeros.
         let stored = to.min(reply.copy_length).saturating_sub(from) as usize;
         let skipped = from.checked_sub(reply.offset);
         let Some(bytes) = skipped.and_then(|skipped| piece.get(skipped as usize..)?.get(..stored)) else {
@@ -322,16 +349,24 @@ impl Delta {
         let start = self.output.len();
         self.output.extend_from_slice(bytes);
         self.output.resize(start + (to - from) as usize, 0);
-        let mut rest = &self.output[start..];
-        let has_digest = |at: &usize| {
-            let section = &self.sections[*at];
-            rest.split_off(..section.length as usize).map(digest::of_section) == Some(section.digest)
-        };
-        if step.replica >= self.first_of_base && !step.sections.iter().all(has_digest) {
+        let is_base = step.replica >= self.first_of_base;
+        if is_base && !self.has_source_digests(step, &self.output[start..]) {
             self.output.truncate(start);
             return false;
         }
         self.assembled += step.sections.len();
+        true
+    }
+
+    /// Whether each section in the data of a step has the digest that the source has sent for it.
+    fn has_source_digests(&self, step: &Step, mut data: &[u8]) -> bool {
+        for index in &step.sections {
+            let section = &self.sections[*index];
+            let bytes = data.split_off(..section.length as usize);
+            if bytes.map(digest::of_section) != Some(section.digest) {
+                return false;
+            }
+        }
         true
     }
 
@@ -348,6 +383,7 @@ impl Delta {
         if !self.reads_base() {
             return false;
         }
+        // The new plan leaves out this replica of the base, so the data of its sections comes from the source.
         self.plan();
         self.advance();
         true

@@ -49,6 +49,7 @@ pub struct Fetch {
     /// The copy on a draining or full disk that this one replaces.
     relocation: Option<Relocation>,
     command: schema::CopyChunk,
+    /// The copy that is being written; `None` before `open`, and once it has been taken for publishing or discarded.
     incoming: Option<StagedCopy>,
     /// Pieces gathered from shards, which are read in turn.
     gathered: Option<ShardPieces>,
@@ -214,6 +215,7 @@ impl Fetch {
 
     /// The version that the source must have.
     fn source_version(&self) -> u32 {
+        // `version` is that of the result. Only a plain copy, which involves no shards and keeps its id, shares it.
         if self.command.data_parts == 0 && !self.is_clone() {
             self.command.version
         } else {
@@ -240,7 +242,7 @@ impl Fetch {
             length: u32::try_from(length).unwrap_or(u32::MAX),
             verify: self.verify_at_source,
             intact: false,
-            // Data derived from a copy in doubt would be taken for good.
+            // The source must refuse if its copy is in doubt, because the new copy would count as a good one.
             whole: true,
             part: self.shard_source().map_or(self.command.part, |shard| shard.index),
             data_parts: if source_encodes { self.command.data_parts } else { 0 },

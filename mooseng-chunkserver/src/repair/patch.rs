@@ -29,7 +29,7 @@ struct Span {
     /// The span's offset in the chunk.
     from: u32,
     bytes: Vec<u8>,
-    /// The ranges still to fetch, by the index of their source. None is empty, and the last is next.
+    /// The ranges still to fetch, by the index of their source. No entry is empty, and the last one is read next.
     missing: Vec<(usize, ByteRanges)>,
 }
 
@@ -55,6 +55,7 @@ impl Patches {
         let mut end = only.last().map_or(0, |range| range.end);
         let mut wanted = if is_partial { only } else { std::iter::once(0..u32::MAX).collect() };
         let mut sources = Vec::new();
+        // An upper patch hides what lies below it. So from the top down, each takes its share of what is still wanted.
         for source in command.patch.iter().chain(&command.upper_patches).rev() {
             if source.addresses.is_empty() {
                 return Err(BadMessage { field: "addresses" });
@@ -76,8 +77,8 @@ impl Patches {
         self.is_partial
     }
 
-    /// Whether a span can be built without reading the chunk underneath. The last one never is, so that every fetch ends
-    /// with a reply.
+    /// Whether a span can be built without reading the chunk underneath. Every fetch must end with a reply, so the last
+    /// span is built that way only if it reads a patch.
     pub(crate) fn skips_base(&self, span: Range<u64>) -> bool {
         let span = span.start as u32..span.end as u32;
         let has_request = || self.sources.iter().any(|(_, taken)| taken.overlaps(&span));

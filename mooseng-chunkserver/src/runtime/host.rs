@@ -35,7 +35,8 @@ impl Host {
             }
         }
         if servers.is_empty() {
-            return Err(failures.swap_remove(0).1);
+            let (_, first_error) = failures.swap_remove(0);
+            return Err(first_error);
         }
         for (server, error) in failures {
             let labels = server.config.labels.join(",");

@@ -103,6 +103,7 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
             if disk.failed() {
                 for_job.disk_changes().check_offline_disk(&disk);
             } else {
+                // Without a trusted time, 0 lets nothing expire. Copies are then purged only for lack of space.
                 disk.space().purge_quarantine(deletion_time.map_or(0, |time| disk.expiry_time(time)));
             }
             done.store(false, Ordering::Release);
@@ -191,7 +192,8 @@ fn scrub_step(service: &Arc<Service>, number: usize) {
 }
 
 fn clean_idle(service: &Arc<Service>) {
-    let idle = if service.store.trim_open_copies() { IDLE } else { IDLE_UNDER_PRESSURE };
+    let is_within_limit = service.store.trim_open_copies();
+    let idle = if is_within_limit { IDLE } else { IDLE_UNDER_PRESSURE };
     for chunk in service.store.idle_chunks(service.clock.monotonic(), idle) {
         let Some(pool) = service.pool(&chunk) else { continue };
         let id = chunk.id();

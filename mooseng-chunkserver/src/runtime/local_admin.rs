@@ -46,7 +46,7 @@ impl LocalAdmin {
     /// Creates the socket; the caller has locked the data directory. The server also works without one.
     pub(crate) fn bind(config: &Config, context: &Arc<LinkContext>) -> Option<Arc<Self>> {
         let bound = local::at_socket(&config.data, |path| {
-            // A killed server leaves its socket behind. If that stays, the next call fails.
+            // A killed server leaves its socket behind. If it cannot be removed, `bind` reports the failure.
             drop(fs::remove_file(&path));
             let listener = UnixListener::bind(&path)?;
             fs::set_permissions(&path, Permissions::from_mode(0o600)).map(|()| listener)
@@ -77,6 +77,7 @@ impl LocalAdmin {
                 }
                 this.requests.fetch_sub(1, Ordering::Relaxed);
             };
+            // A connection that is over the limit, or gets no thread, is closed without a reply.
             if self.requests.fetch_add(1, Ordering::Relaxed) >= REQUESTS_MAX
                 || threads.spawn("local-request", serve).is_err()
             {
@@ -121,6 +122,7 @@ impl LocalAdmin {
             Err(CallError::Rejected { message }) => Some(message),
             Err(error) => Some(error.to_string()),
         };
+        // Only a request that names the running instance restarts the process, so 0 merely asks for the status.
         let process = restart::request(0);
         let reply = Reply {
             refusal,
@@ -149,6 +151,7 @@ impl LocalAdmin {
                 self.service().disk_set.adopt(root).map_err(rejection)?;
                 let disk = self.find_or_append(root)?;
                 let added = changes.set(disk, DiskState::ReadWrite, request.force);
+                // A retired disk stays so only if it has not come into service.
                 disk.set_retired(disk.is_retired() && disk.failed());
                 added.map(|()| Some("added"))
             }
@@ -159,6 +162,7 @@ impl LocalAdmin {
                 Ok(Some("retired"))
             }
             Action::Restart => {
+                // The first call learns the running instance, and the second restarts it.
                 let requested = restart::request(0).and_then(|process| restart::request(process.instance));
                 requested.map(|_| None).ok_or_else(|| rejection("this chunkserver cannot restart on request"))
             }

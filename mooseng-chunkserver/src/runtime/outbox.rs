@@ -76,7 +76,9 @@ struct State {
     busy: bool,
     /// A payload has found the socket full, and the queue has not been empty since.
     is_receiver_slow: bool,
+    /// A send has failed, so all further replies are dropped.
     broken: bool,
+    /// The sender thread ends once `pending` is empty.
     closed: bool,
     in_flight: usize,
     reads_in_flight: usize,
@@ -255,7 +257,7 @@ impl Outbox {
         }
         // A receiver that sends a request with none outstanding has consumed all replies.
         let all = state.broken || new_request && state.in_flight == 0;
-        // If another thread is sending, the check is repeated later.
+        // While another thread is sending, `u64::MAX` counts nothing as acknowledged, and a later call checks again.
         let unsent = match self.writer.try_lock() {
             Some(writer) if !all => writer.socket().unsent_bytes(),
             _ => u64::MAX,
@@ -437,8 +439,9 @@ impl Outbox {
         let outcome = if sent.is_ok() { outcome } else { Outcome::Lost };
         let mut state = self.lock();
         if let Err(error) = sent
-            && !std::mem::replace(&mut state.broken, true)
+            && !state.broken
         {
+            state.broken = true;
             tracing::debug!(%error, "connection lost while replying");
             for (dropped, _) in std::mem::take(&mut state.pending) {
                 state.end(dropped);

@@ -31,7 +31,7 @@ pub(crate) enum Admin {
     Scrub { action: pb::ScrubAction, disk: Option<String>, bytes_per_s: u64 },
 }
 
-/// The sort key of a copy in a listing.
+/// The sort key of a copy in a listing: its id, its version, its expiry in Unix seconds and its disk.
 type SortKey = (ReplicaId, ChunkVersion, u64, String);
 
 /// The reply to an admin request.

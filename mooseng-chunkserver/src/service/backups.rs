@@ -56,7 +56,7 @@ impl<'a> Backups<'a> {
 
     pub(crate) fn list(&self) -> pb::ListBackupsReply {
         let describe = |archive: Archive<'_>| {
-            let header = archive.header().unwrap_or_default().1;
+            let (_, header) = archive.header().unwrap_or_default();
             pb::StoredBackup { header, id: archive.id, length_bytes: archive.length }
         };
         let servers: BTreeSet<String> = self.0.iter().flat_map(|dir| dir.servers()).collect();
@@ -83,7 +83,7 @@ impl<'a> Backups<'a> {
         Ok(pb::ReadBackupReply { data: archive.dir.read(&archive.id, request.offset, READ_BYTES)?.into() })
     }
 
-    /// Writes a piece, or completes the archive. A request may be repeated.
+    /// Writes a piece. A request without data completes the archive instead. A request may be repeated.
     pub(crate) fn write(&self, request: &pb::WriteBackupRequest) -> io::Result<()> {
         let pb::WriteBackupRequest { id, offset, data, .. } = request;
         if !is_id(id) {
@@ -100,7 +100,7 @@ impl<'a> Backups<'a> {
             dir.ok_or_else(|| io::Error::other("no disk accepts new data"))?.begin(id)?;
         }
         let continues = |dir: &BackupDir<'_>| {
-            dir.unfinished().iter().any(|upload| upload.0 == *id && upload.1 >= *offset)
+            dir.unfinished().iter().any(|(other, length)| other == id && length >= offset)
         };
         let dir = self.writable().find(continues);
         let dir = dir.ok_or_else(|| io::Error::other("the earlier part of the backup is gone"))?;

@@ -155,7 +155,8 @@ fn encode(code: Code, index: u8, data: &[u8], shard: &mut [u8]) -> Option<()> {
 /// Returns the source's servers that have an address, with their positions from 1, in the order to ask them.
 fn candidates<'a>(from: &impl Sources, source: &'a pb::CopySource) -> Vec<(u8, &'a pb::ServerAddress)> {
     let mut servers: Vec<_> = (1..).zip(&source.servers).filter(|(_, at)| !at.address.is_empty()).collect();
-    // Data shards need no decoding, so a shard's place matters only if its server has failed.
+    // The ranks are 0 for this server, 1 for another and 2 for one that has failed. Data shards come first and need no
+    // decoding, so a local parity shard must not pass them: for shards, rank 0 counts as 1.
     let floor = u8::from(source.data_parts > 0);
     servers.sort_by_cached_key(|(_, at)| from.rank(at).max(floor));
     servers

@@ -47,12 +47,14 @@ impl Store {
             here.sort_unstable_by_key(|(arrival, _)| arrival.staged.chunk().id());
             self.pack_arrivals(here);
         }
-        // The others replace a copy, need files, or get their own error this way.
+        // The rest are published one by one: they replace a copy, need files, or have failed above and need an error
+        // each.
         let finish = |(arrival, is_published)| if is_published { Ok(()) } else { self.publish(arrival) };
         arrivals.into_iter().zip(is_published).map(finish).collect()
     }
 
-    /// Packs those arrivals of one disk that are new on it, and sets their flags. They are sorted by id.
+    /// Packs those arrivals of one disk that are new on it, and sets the flag of each that it has published. They are
+    /// sorted by id, which is the order of locking.
     fn pack_arrivals(&self, arrivals: Vec<(&FetchedCopy, &mut bool)>) {
         let (mut packings, mut rest): (Vec<_>, Vec<_>) = arrivals
             .into_iter()

@@ -17,15 +17,18 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// The moves in progress.
 #[derive(Debug, Default)]
 pub(crate) struct DiskBalancer {
+    /// The copies that are marked as surplus, and wait for the leader to move them.
     marked: Vec<Arc<Chunk>>,
+    /// When the marks expire.
     until: Duration,
-    /// The disk being scanned, and the last copy considered.
-    at: Option<(usize, ReplicaId)>,
+    /// The disk being scanned, and the last copy considered. With `None`, the next scan starts at a disk's first copy.
+    cursor: Option<(usize, ReplicaId)>,
 }
 
 impl DiskBalancer {
     /// Runs one round, aiming for disk usage within `percent` points. With `None`, no move starts.
     pub(crate) fn step(&mut self, store: &Store, now: Duration, percent: Option<u64>) {
+        // A copy that has moved has a new `Chunk` on its new disk, so the marked one is no longer published.
         self.marked.retain(|chunk| chunk.published().is_some());
         if now >= self.until || percent.is_none() {
             for chunk in self.marked.drain(..) {
@@ -37,18 +40,26 @@ impl DiskBalancer {
             return;
         }
         let Some(Surplus { disk, copies }) = surplus(&store.spaces(), percent) else { return };
-        let after = self.at.filter(|(at, _)| *at == disk).map(|(_, replica)| replica);
-        // `copies` is for full chunks. Many packed copies take the place of one.
-        let mut bytes = copies * CHUNK_SIZE;
-        let (mut replicas, remaining) = store.copies_after(disk, after, bytes as usize / PACKED_BYTES_MAX);
-        let fits = |replica: &&ReplicaId| {
-            let is_packed = store.disks[disk].has_record(**replica);
-            let left = bytes.checked_sub(if is_packed { PACKED_BYTES_MAX as u64 } else { CHUNK_SIZE });
-            left.inspect(|left| bytes = *left).is_some()
+        let after = match self.cursor {
+            Some((scanned_disk, last)) if scanned_disk == disk => Some(last),
+            _ => None,
         };
-        replicas.truncate(replicas.iter().take_while(fits).count());
+        // `copies` counts full chunks. Each copy is charged the most that it can hold, so many packed ones fit instead.
+        let mut budget = copies * CHUNK_SIZE;
+        let (mut replicas, remaining) = store.copies_after(disk, after, budget as usize / PACKED_BYTES_MAX);
+        let mut fitting = 0;
+        for replica in &replicas {
+            let is_packed = store.disks[disk].has_record(*replica);
+            let cost = if is_packed { PACKED_BYTES_MAX as u64 } else { CHUNK_SIZE };
+            if cost > budget {
+                break;
+            }
+            budget -= cost;
+            fitting += 1;
+        }
+        replicas.truncate(fitting);
         let has_more = remaining > replicas.len() as u64;
-        self.at = if has_more { replicas.last().map(|last| (disk, *last)) } else { None };
+        self.cursor = if has_more { replicas.last().map(|last| (disk, *last)) } else { None };
         self.until = now + TIMEOUT;
         self.marked = replicas.into_iter().filter_map(|replica| store.find(replica)).collect();
         for chunk in &self.marked {

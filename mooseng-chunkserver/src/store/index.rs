@@ -25,7 +25,8 @@ const SWEEP_MIN: usize = 8;
 pub(super) struct Index {
     disks: Vec<Arc<ChunkDisk>>,
     open_copies: Arc<OpenCopies<Chunk>>,
-    /// The entries of each disk, and last those of broken copies without a chunk, such as all copies of a removed disk.
+    /// One set of entries for each disk. An extra set at the end has the broken copies without a chunk, such as all
+    /// copies of a removed disk.
     entries: Vec<SortedSet<IdleCopy>>,
     chunks: HashMap<ReplicaId, Arc<Chunk>>,
     sweep_at: usize,
@@ -59,7 +60,7 @@ impl Index {
         if entry.is_usable() {
             self.keep(Arc::clone(&chunk));
         } else {
-            // A fetch may make it usable.
+            // A fetch may make the copy usable, so its entry moves from the set of broken copies to that of its disk.
             self.insert(Arc::clone(&chunk));
         }
         Some(chunk)
@@ -87,6 +88,7 @@ impl Index {
 
     pub(super) fn remove(&mut self, replica: ReplicaId) {
         self.chunks.remove(&replica);
+        // At most one set has the entry, so the search stops at the first removal.
         self.entries.iter_mut().find_map(|entries| entries.remove(replica));
     }
 
@@ -149,6 +151,7 @@ impl Index {
         let last_before = |before| {
             self.entries.iter().filter_map(|entries| Some(entries.last_before(before)?.id().chunk())).max()
         };
+        // A cell's ids are contiguous, and the one before that of its root directory is the lowest.
         let of_previous_cell = |chunk: &ChunkId| {
             last_before(Some(ReplicaId::full_copy(ChunkId::from_raw(chunk.cell().root().raw() - 1))))
         };
@@ -161,6 +164,7 @@ impl Index {
         self.entries.iter().find_map(|entries| entries.get(replica))
     }
 
+    /// Adds a chunk whose entry exists, after a sweep if one is due.
     fn keep(&mut self, chunk: Arc<Chunk>) {
         if self.chunks.len() >= self.sweep_at {
             self.sweep();

@@ -175,13 +175,13 @@ impl Quarantine {
     fn move_files(
         &self,
         (to, from): (&Path, &Path),
-        [first, second]: [(&PathBuf, &PathBuf); 2],
+        [(first_old, first_new), (second_old, second_new)]: [(&PathBuf, &PathBuf); 2],
     ) -> Result<(), MoveError> {
         let failed = |incomplete| move |source| MoveError { source, incomplete };
-        self.disk.rename(first.0, first.1).map_err(failed(false))?;
+        self.disk.rename(first_old, first_new).map_err(failed(false))?;
         self.sync_both(to, from).map_err(failed(true))?;
-        if let Err(source) = self.disk.rename(second.0, second.1) {
-            let back = self.disk.rename(first.1, first.0).and_then(|()| self.sync_both(from, to));
+        if let Err(source) = self.disk.rename(second_old, second_new) {
+            let back = self.disk.rename(first_new, first_old).and_then(|()| self.sync_both(from, to));
             return Err(MoveError { source, incomplete: back.is_err() });
         }
         self.sync_both(to, from).map_err(failed(true))
@@ -195,12 +195,14 @@ impl Quarantine {
     /// Deletes up to `max` expired copies or bundles, in expiry order. Returns the number of copies.
     pub(super) fn delete_expired(&self, now_unix_s: u64, max: usize) -> io::Result<usize> {
         let files: Vec<_> = self.lock().entries.keys().take(max).map(|entry| entry.until_unix_s).collect();
+        // Files and bundles share the limit. A bundle is deleted if it has expired, and fewer than `max` bundles and
+        // files expire before it.
         let is_among_first = |(earlier, until): &(usize, u64)| {
             *until <= now_unix_s && earlier + files.partition_point(|other| other <= until) < max
         };
         let bundles =
             self.bundles.first_expiries(max).into_iter().enumerate().take_while(is_among_first).count();
-        let in_files = self.delete(self.first(max - bundles, |entry| entry.until_unix_s <= now_unix_s))?;
+        let in_files = self.delete(self.claim_first(max - bundles, |entry| entry.until_unix_s <= now_unix_s))?;
         Ok(in_files + self.bundles.delete_due(now_unix_s, bundles)?)
     }
 
@@ -209,7 +211,8 @@ impl Quarantine {
         self.delete_expired(u64::MAX, max)
     }
 
-    fn first(
+    /// Claims up to `max` unclaimed entries in expiry order, and stops at the first entry that does not match.
+    fn claim_first(
         &self,
         max: usize,
         mut matches_entry: impl FnMut(&QuarantineEntry) -> bool,
@@ -220,7 +223,8 @@ impl Quarantine {
             if claimed.len() >= max || !matches_entry(entry) {
                 break;
             }
-            if !std::mem::replace(&mut slot.claimed, true) {
+            if !slot.claimed {
+                slot.claimed = true;
                 claimed.push(*entry);
             }
         }
@@ -247,10 +251,12 @@ impl Quarantine {
         victims.iter().try_for_each(|entry| self.remove_if_exists(&self.path(entry, META)))
     }
 
+    /// Reserves an entry for a move. Returns `false` if it is missing or already claimed.
     fn claim(&self, entry: &QuarantineEntry) -> bool {
         let mut state = self.lock();
-        let free = state.entries.get_mut(entry).filter(|slot| !slot.claimed);
-        free.map(|slot| slot.claimed = true).is_some()
+        let Some(slot) = state.entries.get_mut(entry).filter(|slot| !slot.claimed) else { return false };
+        slot.claimed = true;
+        true
     }
 
     /// Ends a claim: the copy is in quarantine, or `gone` from it.
@@ -280,12 +286,13 @@ impl Quarantine {
                 tracing::warn!(path = %path.display(), "ignoring an unexpected file");
                 continue;
             };
-            let seen = found.entry(entry).or_default();
-            *(if is_data { &mut seen.0 } else { &mut seen.1 }) = true;
+            let (has_data, has_sidecar) = found.entry(entry).or_default();
+            *has_data |= is_data;
+            *has_sidecar |= !is_data;
         }
-        for (entry, seen) in found {
+        for (entry, (has_data, has_sidecar)) in found {
             let paths = paths(entry.replica);
-            let is_quarantined = match seen {
+            let is_quarantined = match (has_data, has_sidecar) {
                 (true, true) => self.remove_stale_name(&paths, &entry).map(|()| true)?,
                 (false, true) => self.finish_partial_move(&paths, &entry)?,
                 _ => {

@@ -54,6 +54,8 @@ impl Store {
         let disk = self.disks.get(index).ok_or(StoreError::NotKept { part: replica, version })?;
         let kept = read_kept(disk, &entry)?;
         let before = self.find(replica);
+        // An older usable copy is quarantined first. For an unusable one, `guard` holds its lock until the restore
+        // ends.
         let guard = before
             .as_ref()
             .map(|chunk| chunk.quarantine_handler().prepare_restore(version, entry.until_unix_s));

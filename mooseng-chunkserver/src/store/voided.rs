@@ -14,7 +14,9 @@ const LAG_S: u64 = 3;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Voiding {
     pub(crate) cell: CellId,
+    /// Tokens that expire before this time are void.
     pub(crate) expiring_before_unix_s: u64,
+    /// When the command takes effect. A repetition of the command has the same time.
     pub(crate) since_unix_s: u64,
     /// Chunks whose later tokens are void too, up to these versions. The next voiding follows within seconds.
     pub(crate) ended: BTreeMap<ChunkId, ChunkVersion>,

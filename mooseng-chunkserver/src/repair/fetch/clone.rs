@@ -20,14 +20,17 @@ const WINDOW_MIN: u64 = 1 << 20;
 
 /// Whether a command is no clone, or a valid one.
 pub(super) fn is_valid(command: &schema::CopyChunk) -> bool {
+    let is_clone = command.source_chunk != 0;
+    if !is_clone {
+        return command.only.is_empty();
+    }
     let reads_shards = command.data_parts != 0;
-    (command.source_chunk == 0 && command.only.is_empty())
-        || (command.source_chunk != 0
-            && command.only.last().is_none_or(|last| last.to == command.length)
-            && command.source_chunk != command.chunk
-            && command.part == 0
-            && command.others.is_empty()
-            && reads_shards != command.parts.is_empty())
+    let names_shards = !command.parts.is_empty();
+    let makes_one_full_copy = command.part == 0 && command.others.is_empty();
+    command.only.last().is_none_or(|last| last.to == command.length)
+        && command.source_chunk != command.chunk
+        && makes_one_full_copy
+        && reads_shards == names_shards
 }
 
 impl Fetch {
@@ -76,7 +79,7 @@ impl Fetch {
         self.delta.as_ref().map(|delta| delta.following(bytes_max))
     }
 
-    /// Passes a reply to the delta, and appends its output.
+    /// Passes a reply to the delta, and appends its output. Returns whether the fetch is complete.
     pub(super) fn take_delta(
         &mut self,
         reply: &pb::ReadChunkReply,
@@ -87,7 +90,12 @@ impl Fetch {
             // A writer has continued. The leader locates the snapshot's clone; a whole read would only waste the link.
             return Err(FetchError::Version { found: reply.version, wanted });
         }
-        self.delta.take_if(|delta| !delta.take(reply, piece));
+        if let Some(delta) = &mut self.delta {
+            let continues = delta.take(reply, piece);
+            if !continues {
+                self.delta = None;
+            }
+        }
         if let Some(changed) = self.delta.as_mut().and_then(Delta::take_changes) {
             self.end_with_comparison(&changed);
             return Ok(true);
@@ -129,6 +137,7 @@ impl Fetch {
     }
 
     /// Verifies a piece of a full copy against the source's checksums, and appends it with those of the new id.
+    /// Returns whether the copy is complete.
     pub(super) fn take_cloned(
         &mut self,
         reply: &pb::ReadChunkReply,
@@ -139,9 +148,10 @@ impl Fetch {
             return Err(FetchError::Short);
         }
         if !checksum::matches(source, self.length, piece, &reply.checksums) {
-            if std::mem::replace(&mut self.verify_at_source, true) {
+            if self.verify_at_source {
                 return Err(StoreError::DamagedOnTheWay { part: source }.into());
             }
+            self.verify_at_source = true;
             return Ok(false);
         }
         self.verify_at_source = false;

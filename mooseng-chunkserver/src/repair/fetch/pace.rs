@@ -16,8 +16,8 @@ impl Fetch {
     }
 
     /// Changes to the longest pieces, which cost a hard disk the fewest seeks, and returns whether it did. It refuses
-    /// within a range of shards, whose pieces must have one length, and if the source would have to read several times as
-    /// much.
+    /// within a range of shards, whose pieces must have one length. It also refuses if the source encodes a shard from
+    /// a full copy, of which it reads several times the length of each piece.
     pub(crate) fn use_long_pieces(&mut self) -> bool {
         let is_plain = self.delta.is_none() && self.patch.is_none();
         let may_change = match &self.gathered {

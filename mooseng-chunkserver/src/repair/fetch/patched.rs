@@ -1,4 +1,8 @@
 //! The parts of a fetch that apply patches to its source.
+//!
+//! The *base* is the chunk underneath all patches. The result is built one *span* at a time, which is the range that
+//! one read of the base covers. The base's bytes come first, then the patches' bytes are read and laid over them, and
+//! then the span is appended. `Patches::source` names a server for as long as the span still lacks bytes of a patch.
 
 use mooseng_protocol::{checksum, pb};
 
@@ -12,7 +16,8 @@ impl Fetch {
         self.patch.as_ref().is_some_and(Patches::is_partial)
     }
 
-    /// Appends the base's bytes of a span, once any patches are applied to them.
+    /// Begins a span with the base's bytes, and appends it unless it needs bytes of a patch. Returns whether the copy
+    /// is complete.
     pub(super) fn append_span(&mut self, decoded: &[u8], span_bytes: u64) -> Result<bool, FetchError> {
         if let Some(patch) = &mut self.patch {
             self.is_last = patch.is_last(self.length + span_bytes, self.is_last);
@@ -22,13 +27,16 @@ impl Fetch {
         self.append_decoded(decoded)
     }
 
-    /// Passes the spans of a new patch that need nothing from the lowest chunk, up to the next that needs a request.
+    /// If the result is itself a patch, some spans take no bytes from the base. This begins such spans without reading
+    /// the base, and stops at the first span that needs a request to the base or to a patch.
     pub(super) fn skip_base(&mut self) -> Result<(), FetchError> {
         while self.delta.is_none() && self.gathered.as_ref().is_none_or(|pieces| pieces.len() == 0) {
             let width = self.gathered.as_ref().map_or(1, |pieces| u64::from(pieces.code().data()));
             let span_bytes = self.shard_range().map_or(self.read_length(), |(_, length)| length * width);
             let span = self.length..self.length + span_bytes;
-            if !self.patch.as_ref().is_some_and(|patch| patch.source().is_none() && patch.skips_base(span)) {
+            let Some(patch) = &self.patch else { break };
+            let awaits_patch_data = patch.source().is_some();
+            if awaits_patch_data || !patch.skips_base(span) {
                 break;
             }
             self.append_span(&[], span_bytes)?;
@@ -36,34 +44,43 @@ impl Fetch {
         Ok(())
     }
 
-    /// Processes patch data for the current span.
+    /// Verifies a piece of a patch, and applies it to the current span. Returns whether the copy is complete.
     pub(super) fn take_patch_piece(
         &mut self,
         reply: &pb::ReadChunkReply,
         piece: &[u8],
     ) -> Result<bool, FetchError> {
-        let (replica, wanted) = self.patch.as_ref().and_then(Patches::replica).ok_or(FetchError::Code)?;
+        // The caller has checked that the span awaits a patch, so neither error is expected.
+        let patch = self.patch.as_mut().ok_or(FetchError::Code)?;
+        let (replica, wanted) = patch.replica().ok_or(FetchError::Code)?;
         if reply.version != wanted {
             return Err(FetchError::Version { found: reply.version, wanted });
         }
         if !checksum::matches(replica, reply.offset.into(), piece, &reply.checksums) {
-            if std::mem::replace(&mut self.verify_at_source, true) {
+            if self.verify_at_source {
                 return Err(StoreError::DamagedOnTheWay { part: replica }.into());
             }
+            // The damage may be on the source's disk or in transit. The request is repeated, and the source verifies
+            // it.
+            self.verify_at_source = true;
             return Ok(false);
         }
         self.verify_at_source = false;
-        if !self.patch.as_mut().is_some_and(|patch| patch.take(reply.offset, piece)) {
+        let is_applied = patch.take(reply.offset, piece);
+        if !is_applied {
             return Err(FetchError::Short);
         }
         self.append_patched()
     }
 
-    /// Appends the current span once the patches are fully applied.
+    /// Appends the current span, unless it still lacks bytes of a patch. Returns whether the copy is complete.
     fn append_patched(&mut self) -> Result<bool, FetchError> {
-        match self.patch.as_mut().filter(|patch| patch.source().is_none()).map(Patches::finish) {
-            Some(span) => self.append_decoded(&span),
-            None => Ok(false),
+        let Some(patch) = &mut self.patch else { return Ok(false) };
+        let awaits_patch_data = patch.source().is_some();
+        if awaits_patch_data {
+            return Ok(false);
         }
+        let span = patch.finish();
+        self.append_decoded(&span)
     }
 }

@@ -35,6 +35,7 @@ impl Fetch {
             fetches.iter_mut().map(|fetch| fetch.take_fetched()).collect();
         let is_pending: Vec<bool> = arrivals.iter().map(Option::is_some).collect();
         let mut results = store.publish_all(arrivals.into_iter().flatten().collect()).into_iter();
+        // `results` has one item for each pending fetch, in order. The others have already published their copies.
         let result = |(fetch, is_pending): (&Self, bool)| {
             if is_pending && let Some(Err(error)) = results.next() {
                 return Err(fetch.report_failure(error.into()));

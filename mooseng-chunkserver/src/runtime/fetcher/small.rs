@@ -80,6 +80,7 @@ fn joins(is_packing: bool) -> impl FnMut(&[(ReplicaId, schema::CopyChunk)], &sch
     let may_be_packed = move |command: &schema::CopyChunk| {
         is_packing && command.length > 0 && token::origin(&command.token) == 0
     };
+    // The bytes of the commands that the test has accepted after the first. Each batch therefore needs a new test.
     let mut later_bytes = 0;
     move |batch, command| {
         let Some((_, first)) = batch.first() else { return true };
@@ -133,9 +134,10 @@ impl Fetcher {
             match self.prepare(replica, command) {
                 Some(mut fetch) => {
                     fetch.join_batch();
-                    // Opening a patch changes its first request.
+                    // A fetch that produces a patch is opened at once, because opening may change its first request.
                     let is_open = fetch.is_patch();
-                    match if is_open { fetch.open() } else { Ok(()) } {
+                    let opened = if is_open { fetch.open() } else { Ok(()) };
+                    match opened {
                         Ok(()) => left.push_back(Member { fetch, is_open }),
                         Err(error) => self.leave_batch(kind, fetch, Err(error)),
                     }
@@ -209,7 +211,7 @@ impl Fetcher {
                 return members.iter().map(|_| Err(failed().into())).collect();
             }
         };
-        // A verified read comes from memory. The source has few zero-copy replies in flight per connection.
+        // The source allows a connection only a few zero-copy replies in flight. With `verify`, it replies from memory.
         let request = |member: &Member| pb::ReadChunkRequest { verify: true, ..member.fetch.request() };
         let pieces = mux.call_all_for_payload(&members.iter().map(request).collect::<Vec<_>>(), CALL_TIMEOUT);
         if pieces.iter().any(|piece| matches!(piece, Err(CallError::Transport(_)))) {
@@ -254,7 +256,8 @@ impl Member {
             Err(error) if self.fetch.fall_back(&error) => return Ok(false),
             Err(error) => return Err(self.fetch.source_failed(error)),
         };
-        if !std::mem::replace(&mut self.is_open, true) {
+        if !self.is_open {
+            self.is_open = true;
             self.fetch.open()?;
         }
         self.fetch.take(&reply, &bytes)

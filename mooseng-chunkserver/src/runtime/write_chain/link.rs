@@ -151,7 +151,9 @@ impl Link {
     pub(super) fn connect(&self, rtt: Duration) -> Result<Arc<Connection>, CallError> {
         let mut first = self.first.lock();
         // If the server has lost power, its idle connections still look open, and each would fail another request.
-        if std::mem::take(&mut self.requests.state.lock().has_failed) {
+        // One failure therefore closes all of them.
+        let has_failed = std::mem::take(&mut self.requests.state.lock().has_failed);
+        if has_failed {
             drop(first.take_if(|connection| self.is_unused(connection)));
             self.close_bulk_if(|_| true);
         }
@@ -290,7 +292,8 @@ impl Link {
         connections
     }
 
-    /// Whether a connection has no request, and no thread is about to give it one. The caller holds the lock of its place.
+    /// Whether a connection has no request, and no thread is about to give it one. The caller holds the lock of `first`
+    /// or `bulk`, whichever has the connection, so that no thread can take a new reference to it.
     fn is_unused(&self, connection: &Arc<Connection>) -> bool {
         Arc::strong_count(connection) == 1 && !self.requests.state.lock().outstanding.uses(connection.number)
     }

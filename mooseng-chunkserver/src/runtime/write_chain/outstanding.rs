@@ -15,7 +15,7 @@ use crate::service::request::Request;
 pub(super) struct Scope {
     chunk: u64,
     shard: u32,
-    /// It stands for the lease.
+    /// The write token. Requests with different tokens may belong to different leases, so they keep their order.
     token: Bytes,
     range: Range<u64>,
     /// Whether the request makes earlier changes durable.

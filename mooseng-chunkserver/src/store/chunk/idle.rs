@@ -42,7 +42,7 @@ impl Keyed for IdleCopy {
 }
 
 impl IdleCopy {
-    /// An entry whose chunk is made as a broken one.
+    /// An entry without a usable copy. `to_chunk` makes a broken chunk of it.
     pub(in crate::store) fn unusable(id: ReplicaId, disk: usize) -> Self {
         let version = ChunkVersion::from_raw(0);
         let sketch = Sketch([0; 4]);

@@ -144,11 +144,13 @@ impl Chunk {
             Ok(()) => {
                 let compared = self.compare(state, content);
                 // Moving the copy aside has to wait for its readers; the next read or scrub finds the damage again.
-                if state.readers == 0 { self.handle_error(state, compared) } else { compared }.map(|()| false)
+                let handled = if state.readers == 0 { self.handle_error(state, compared) } else { compared };
+                handled.map(|()| false)
             }
         }
     }
 
+    /// Fails unless the stored copy is intact and has this content.
     fn compare(self: &Arc<Self>, state: &mut State, content: Content<'_>) -> Result<(), StoreError> {
         let part = self.id();
         let is_same =
@@ -266,7 +268,8 @@ impl Unpacker<'_> {
     /// Switches to the copy's durable files, and deletes its record if it has one. The switch holds after an error too,
     /// because a failed deletion may already have made the record unreadable.
     pub(super) fn retire_record(&self, state: &mut State) -> Result<(), StoreError> {
-        state.record_remains |= std::mem::take(&mut state.packed);
+        state.record_remains |= state.packed;
+        state.packed = false;
         self.drop_record(state)
     }
 

@@ -17,8 +17,8 @@ use crate::store::error::StoreError;
 use crate::store::name::{DATA, META};
 use crate::store::sidecar::{SIDECAR_SIZE, TABLE_OFFSET, encode_table};
 
-/// Bytes written between syncs. Any other sync on the disk waits for all its unsaved data, but each costs a hard disk as
-/// much time as several MiB.
+/// Bytes written between syncs. Without these syncs, any other sync on the disk would wait for all of the copy's
+/// unsaved data. They are not more frequent because each costs a hard disk as much time as writing several MiB.
 const SYNC_EVERY: u64 = 16 << 20;
 /// The unit in which file systems allocate space.
 const PAGE: usize = 4096;
@@ -32,7 +32,7 @@ pub(crate) struct StagedCopy {
     number: u64,
     /// `None` while the copy may still be packed.
     data: Option<Arc<dyn DiskFile>>,
-    /// The bytes received until then; at most [`PACKED_BYTES_MAX`].
+    /// The bytes received while there is no file; at most [`PACKED_BYTES_MAX`].
     small: Vec<u8>,
     length: u64,
     /// Bytes written since the last sync.
@@ -190,7 +190,8 @@ impl StagedCopy {
         Ok(true)
     }
 
-    /// Publishes the copy as a record. Returns `false` if it needs files.
+    /// Publishes the copy as a record, or keeps an existing record that is at least as new. Returns `false` if the copy
+    /// needs files instead.
     fn publish_packed(&self, version: ChunkVersion) -> Result<bool, StoreError> {
         let Some(content) = self.content(version) else { return Ok(false) };
         let chunk = &self.chunk;

@@ -28,6 +28,7 @@ pub(crate) struct Verification {
     snapshot: Option<Snapshot>,
     /// Bytes verified so far.
     at: u64,
+    /// The attempts that have failed so far.
     attempts: u32,
     /// Builds the sketch of a shard along the way.
     sketcher: Option<Sketcher>,
@@ -35,6 +36,7 @@ pub(crate) struct Verification {
     buffer: Vec<u8>,
     /// The copy was not open before, so it is closed again and its pages are dropped.
     cold: bool,
+    /// The copy's last use before the verification, which shows whether anyone has used it since.
     last_used_ms: u64,
 }
 

@@ -46,7 +46,7 @@ struct CreateRecord {
     slot: usize,
     /// The names of its files are durable.
     names_durable: bool,
-    /// An earlier process has recorded that.
+    /// The record's `NAMED` byte was set when the log was loaded, so the names were durable before this process began.
     was_named: bool,
 }
 
@@ -66,6 +66,7 @@ fn decode(record: &[u8; RECORD]) -> Option<(ReplicaId, ChunkVersion)> {
     let (version, rest) = rest.split_first_chunk()?;
     let replica = ReplicaId::new(ChunkId::from_raw(u64::from_le_bytes(*chunk)), *rest.first()?)?;
     let version = ChunkVersion::from_raw(u32::from_le_bytes(*version));
+    // Encoding the record again checks its CRC and its padding. The `NAMED` byte is outside the CRC, and is 0 or 1.
     let mut expected = encode(replica, version);
     expected[NAMED] = record[NAMED] & 1;
     (expected == *record).then_some((replica, version))

@@ -23,8 +23,8 @@ pub(super) const DAMAGED: &str = "damaged";
 /// The file name suffix once the copy has been replaced or deleted.
 const OLD: &str = "old";
 
-/// Bad blocks that are remembered for one replica. A failed repair ends at a block that all its sources have just found bad, so the
-/// latest are enough to show that it cannot succeed.
+/// Bad blocks that are remembered for one replica. A failed repair ends at a block that all its sources have just found
+/// bad, so the latest are enough to show that it cannot succeed.
 const BAD_BLOCKS_MAX: usize = 16;
 
 /// A damaged replica whose sidecar is clean, so that each block can still be verified.
@@ -46,7 +46,7 @@ pub(in crate::store) struct Damaged {
     cluster: ClusterId,
     /// Counts the copies moved here, to give each a unique name.
     moved: AtomicU64,
-    /// The broken copies that have not been replaced.
+    /// The broken copies that have not been replaced. The value is `None` if no block of the copy can be salvaged.
     broken: Mutex<BTreeMap<ReplicaId, Option<Salvageable>>>,
 }
 
@@ -170,7 +170,10 @@ impl Damaged {
     /// Returns the number of a copy's data file if a crash has left it here without its sidecar.
     fn interrupted_move(&self, replica: ReplicaId, paths: &CopyPaths) -> Option<u64> {
         let opened = self.disk.open(&paths.data, OpenMode::Read);
-        opened.err().filter(|error| error.kind() == io::ErrorKind::NotFound)?;
+        let has_data_moved = opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if !has_data_moved {
+            return None;
+        }
         let files = self.disk.list(&self.directory).ok()?;
         let numbers = files.iter().filter_map(|path| broken_by(path)).filter(|(of, _)| *of == replica);
         numbers

@@ -59,6 +59,7 @@ impl Schedule {
         let live: u64 = table.containers().map(|container| container.live_bytes).sum();
         let has_elapsed = |(since, _): (Duration, u64)| now.saturating_sub(since) >= DELAY;
         let has_shrunk = |(_, before): (Duration, u64)| live * 100 < before * (100 - BULK_DELETION_PERCENT);
+        // The delay starts again while a bulk deletion is running, and ends once the waste is tolerable.
         self.delay.take_if(|delay| !is_short && has_elapsed(*delay) && has_shrunk(*delay));
         self.delay = wasteful.then(|| self.delay.unwrap_or((now, live)));
         self.source.is_some() || self.delay.is_some_and(has_elapsed)
@@ -78,6 +79,7 @@ impl Schedule {
         let candidates = table.containers().filter(fits).filter(|container| {
             is_candidate(container, is_short) && !self.skipped.contains_key(&container.name.number)
         });
+        // The shift turns the share into a fixed-point number.
         let worst = || candidates.max_by_key(|container| (container.waste() << 16) / container.length);
         self.source = current.or_else(worst).map(|container| container.name);
         self.source

@@ -20,7 +20,8 @@ impl Packs {
         self.save_deletions(&mut writer)?;
         let table = self.table.lock();
         let new_waste = |container: &&Container| container.waste().saturating_sub(container.punched_waste);
-        // A reader that opens the container from now on cannot get a record that is deleted by now.
+        // A current reader may still hold a deleted record, whereas a later one cannot get any. The active container
+        // has one user that is no reader: the writer.
         let is_unread = |container: &&Container| {
             table.users(container.name.number) == usize::from(writer.is_active(container.name.number))
         };

@@ -37,7 +37,8 @@ impl Quarantine {
     /// Lists the first `max` copies from `from` on, with their data lengths.
     pub(crate) fn list_from(&self, from: Option<ListKey>, max: usize) -> Vec<(QuarantineEntry, u64)> {
         let mut first = BTreeMap::new();
-        // Returns whether later copies may be among the first.
+        // Adds a copy, and drops the highest once there are more than `max`. Returns `false` if that was the new one,
+        // so that no higher copy can be among the first either.
         let mut add = |entry: QuarantineEntry, length| {
             let key = (entry.replica, entry.version, entry.until_unix_s);
             if Some(key) >= from {
@@ -56,6 +57,8 @@ impl Quarantine {
     pub(crate) fn find(&self, replica: ReplicaId, version: ChunkVersion) -> Option<QuarantineEntry> {
         let fits = |entry: &QuarantineEntry| entry.replica == replica && entry.version == version;
         let mut found = self.list_files().into_iter().map(|(entry, _)| entry).rfind(fits);
+        // A bundle is visited from this chunk on, so only its first copy can match, and `false` moves to the next
+        // bundle.
         self.bundles.visit(replica.chunk(), |entry, _| {
             if fits(&entry) {
                 found = found.max(Some(entry));

@@ -20,7 +20,8 @@ const ENTRY: usize = 16;
 /// The sorted list of clean copies whose only state is their version.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Catalogue {
-    /// Increases with each catalogue; 0 means valid for one start only.
+    /// Increases with each catalogue, and names its change log. 0 means that it has no log: it is empty, or is valid
+    /// for one start only.
     generation: u64,
     copies: Vec<(ReplicaId, ChunkVersion)>,
 }

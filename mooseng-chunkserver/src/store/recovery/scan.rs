@@ -55,9 +55,9 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
             disk.disk.sync_dir(&directory(disk, *low))?;
         }
         let mut unlisted = Vec::new();
-        for (replica, seen) in names {
+        for (replica, (has_data, has_sidecar)) in names {
             let listed = catalogue.find(disk, replica);
-            match (seen, listed) {
+            match ((has_data, has_sidecar), listed) {
                 ((true, true), Some(version)) if disk.create_log.version(replica).is_none() => {
                     let flags = HeaderFlags { version, interrupted: false, in_doubt: false };
                     found.push(ScannedCopy { replica, flags, dirty: false, packed: false });
@@ -126,10 +126,12 @@ fn names_in(disk: &ChunkDisk, low: u8) -> io::Result<Vec<(ReplicaId, (bool, bool
         }
     }
     names.sort_unstable();
-    names.dedup_by(|next, first| {
-        let is_same = next.0 == first.0;
+    // Each file has an item so far. This merges those of one copy.
+    names.dedup_by(|(next, (is_data, is_sidecar)), (kept, (has_data, has_sidecar))| {
+        let is_same = *next == *kept;
         if is_same {
-            first.1 = (first.1.0 | next.1.0, first.1.1 | next.1.1);
+            *has_data |= *is_data;
+            *has_sidecar |= *is_sidecar;
         }
         is_same
     });
@@ -170,6 +172,7 @@ fn finish_publishing(disk: &ChunkDisk) -> io::Result<()> {
         let expected = Some(u64::from(header.length));
         match length(&fetched.data)? {
             found if found.is_some() && found == expected => disk.disk.rename(&fetched.data, &data)?,
+            // The crash came between the two renames, so the data file is already in place.
             None if length(&data)? == expected => {}
             _ => continue,
         }
