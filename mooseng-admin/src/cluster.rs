@@ -73,7 +73,8 @@ impl Cluster {
         if leader.is_none()
             && info.report_age_ms.is_some_and(|age| u128::from(age) > masters.leader_timeout.as_millis())
         {
-            // It has had the time for an election. Several such cells must not add up to minutes.
+            // The cell has been silent for longer than an election takes, so calls wait only briefly for its leader.
+            // The full waits for several such cells would add up to minutes.
             masters.leader_timeout = BACKGROUND_TIMEOUT;
         }
         masters.junction = self.junction(cell).map(|junction| junction.path.to_vec()).unwrap_or_default();
@@ -91,6 +92,7 @@ impl Cluster {
             leading_report(info).and_then(|report| report.role.as_ref()).is_some_and(|role| role.has_data)
         };
         let members = self.map.cells.iter().filter(|info| info.junction == junction.id);
+        // A shared directory has no primary, which the map gives as 0.
         let number = match junction.primary {
             0 => members.min_by_key(|info| !is_usable(info)).map_or(junction.id, |info| info.cell),
             primary => primary,

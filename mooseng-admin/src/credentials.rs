@@ -35,6 +35,7 @@ impl Credentials {
             .map_err(|error| Error::Credentials(with_causes(&error)))?;
         let own = node.identity();
         let role = own.as_ref().map_or(key_role, |own| own.subject.role);
+        // The key does not stand in for a certificate that has another role, or that is confined to an export.
         let key_applies = role == key_role && own.as_ref().is_none_or(|own| own.subject.export == 0);
         let key = if key_applies { key } else { None };
         let unusable = |problem: &str| Err(Error::Credentials(format!("{} {problem}", path.display())));
@@ -82,7 +83,12 @@ impl Enrolment {
         }
         let root = caller.with_hello(pb::Hello { cell: 0, ..caller.hello.clone() });
         let enrolling = root.to(Role::Master).enrolling("");
-        masters.iter().any(|master| FrameStream::connect(master, &enrolling, CONNECT_TIMEOUT).is_ok());
+        // The handshake itself obtains the certificate, so the connection is not used.
+        for master in masters {
+            if FrameStream::connect(master, &enrolling, CONNECT_TIMEOUT).is_ok() {
+                break;
+            }
+        }
         if is_due() {
             *not_before = self.clock.monotonic() + ENROL_AGAIN;
         }

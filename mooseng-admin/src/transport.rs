@@ -60,8 +60,8 @@ impl Transport {
         };
         let mut result = call();
         if matches!(result, Err(ClientError::NotGrpc)) {
-            // A daemon that is stopping also closes connections. The handshake of frames tells it from an old one, and
-            // another attempt from one that has restarted meanwhile.
+            // An old daemon without gRPC closes the connection, but so does one that is stopping. Connecting with
+            // frames fails if the daemon has stopped, and the second call succeeds if it has restarted meanwhile.
             connect()?;
             result = call();
         }

@@ -108,7 +108,8 @@ impl Cells {
     pub(crate) fn covering(&self, paths: &[Vec<u8>]) -> Vec<CellId> {
         let holds = |cell: CellId, path: &[u8]| match self.junction(cell) {
             Some(junction) => is_at_or_below(path, &junction.path) || is_at_or_below(&junction.path, path),
-            // Its trash may have entries from before a cell was created at that path.
+            // This is the root cell. Its trash may have entries from before another cell was created at that path, so
+            // it is also asked about such a path if it has a leader.
             None => self.junction_at(path).is_none() || self.info(cell).and_then(leading_report).is_some(),
         };
         let is_wanted =
@@ -157,7 +158,7 @@ impl Cells {
             match visit(&masters) {
                 Ok(()) => {}
                 Err(error) if cells.len() == 1 => return Err(error),
-                // This error names every cell but the root cell.
+                // The error for a missing leader already names its cell, unless that is the root cell.
                 Err(error) if Exit::of(&error) == Exit::NoLeader && cell != CellId::ROOT => {
                     unanswered.push((cell, error))
                 }

@@ -93,6 +93,7 @@ pub(super) fn of(target: &Target) -> anyhow::Result<Credentials> {
                     )?);
                 }
                 (true, false) if role == Role::Client => return Ok(Credentials::key(role, load()?)),
+                // The administrator's key is read below, where a failure gets its remedy.
                 (true, false) => break,
                 (false, false) => {}
             }

@@ -76,7 +76,8 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
             masters.call(&master.address, &pb::ListRegionsRequest {}, FOLLOWER_TIMEOUT).ok()
         });
     }
-    // Each master knows its own role best, but one that this machine reaches and the leader does not is of no use.
+    // Each master's own report of its role replaces the leader's. The exception is a master that the leader cannot
+    // reach: it is of no use to the group, even if it replies to this machine.
     let mut reply = status.reply.clone();
     for (member, merged) in reply.masters.iter_mut().zip(&status.masters) {
         let is_isolated = member.role == "unreachable" && member.lag_ms > ISOLATED_AFTER_MS;

@@ -19,19 +19,21 @@ use crate::output;
 /// What a command does if its path is on no mount, but names something on this machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum OnLocalPath {
-    /// It says that it uses the cluster's path. This suits commands that only read, and released ones.
+    /// It says that it uses the cluster's path. This suits commands that only read, and those that have accepted such a
+    /// path in an earlier release.
     Note,
     /// It fails.
     Refuse,
 }
 
 impl OnLocalPath {
+    /// Prints the note, or fails, if `typed` is such a path.
     pub(crate) fn check(self, typed: &Path) -> anyhow::Result<()> {
         let whole = std::path::absolute(typed).with_context(|| output::path(typed))?;
         if self == Self::Refuse {
             refuse_upward(typed)?;
         }
-        // Each machine has a root directory, which no command could mean.
+        // `/` exists on every machine, but can only mean the root of the cluster.
         if marked(typed).is_some() || is_on_mount(&whole) || typed == Path::new("/") {
             return Ok(());
         }
@@ -133,7 +135,8 @@ pub(crate) fn choose(typed: &Path, exists: impl Fn(&Path) -> bool) -> anyhow::Re
     Ok(unescaped)
 }
 
-/// A command would take the inode numbers of a backup mount for those of the live objects. `place` is on the path's mount.
+/// Fails for a path on a backup mount, whose inode numbers a command would take for those of the live objects. `place`
+/// is any path on the same mount.
 pub(crate) fn refuse_backup_mount(path: &Path, place: &Path) -> anyhow::Result<()> {
     anyhow::ensure!(
         !mooseng_client::is_on_backup_mount(place),

@@ -186,7 +186,8 @@ pub(crate) fn fetch_token_key(path: &Path, masters: &[String]) -> anyhow::Result
     Err(last.context(format!("{} lacks the token key; repeat the command with --force", output::path(path))))
 }
 
-/// Updates the policy in a client's identity file, and renews its certificate if that is due. Returns whether it was.
+/// Updates the policy in a client's identity file, and renews its certificate if that is due. Returns whether it has
+/// renewed it.
 pub(crate) fn renew_client(path: &Path, masters: &[String]) -> anyhow::Result<bool> {
     let node = NodeTls::open(NodeOptions { file: Some(path.to_owned()), ..NodeOptions::default() })?;
     let failed = || format!("cannot renew {}", output::path(path));

@@ -196,7 +196,7 @@ impl ClusterStatus {
     pub(crate) fn find_server(&self, word: &str) -> anyhow::Result<&Server> {
         let nodes: Vec<(u64, &str)> =
             self.servers.iter().map(|server| (server.id.into(), server.name.as_str())).collect();
-        let id = select("chunkserver", &nodes, word).map_err(|error| self.in_doubt(error))?;
+        let id = select("chunkserver", &nodes, word).map_err(|error| self.blame_missing_leader(error))?;
         self.servers.iter().find(|server| u64::from(server.id) == id).context("unknown chunkserver")
     }
 
@@ -220,8 +220,8 @@ impl ClusterStatus {
         Ok(names.chain([id.to_string()]).find(is_unique).unwrap_or_else(|| format!("id:{id}")))
     }
 
-    /// Only the leader knows all nodes.
-    fn in_doubt(&self, error: anyhow::Error) -> anyhow::Error {
+    /// Blames a failed lookup on the missing leader if there is none, because only the leader knows all nodes.
+    fn blame_missing_leader(&self, error: anyhow::Error) -> anyhow::Error {
         if self.leader().is_some() { error } else { Exit::NoLeader.error(error.context("no leader")) }
     }
 
@@ -263,7 +263,7 @@ impl MasterReply {
         self.reply.servers.iter().filter(|server| server.state == "up").count() as u64
     }
 
-    /// Ranks how authoritative its view of the group is.
+    /// Ranks how authoritative its view of the group is: by membership, then epoch, then leadership, then term.
     fn authority(&self) -> (bool, u64, bool, u64) {
         let own = self.own.as_ref();
         let inside = !self.reply.masters.is_empty() && !self.has_role("removed");
@@ -369,7 +369,7 @@ fn daemons(replies: &[MasterReply]) -> Vec<pb::DaemonInfo> {
 }
 
 fn server(s: &pb::ServerStatus, is_confined: bool) -> Server {
-    // Every report of a server lists a disk.
+    // Every report of a server lists a disk, so 0 disks means that the master has no report, and knows no figures.
     let known = |figure| (s.disks > 0).then_some(figure);
     Server {
         id: s.id,
@@ -445,7 +445,8 @@ fn describe_member(
     };
     let response = replies.iter().filter(|response| response.reply.epoch == best.epoch).find(named);
     match response.and_then(|response| Some((response, response.own.as_ref()?))) {
-        // The voter is the one being replaced. Only a leader would report that it does not reply.
+        // Of the two incarnations, the follower is the old one, which no longer runs. Only a leader would have reported
+        // it as unreachable.
         _ if twice && member.role == "follower" => {
             Master { role: "unreachable".into(), ..master(member, None) }
         }

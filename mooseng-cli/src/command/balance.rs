@@ -70,6 +70,7 @@ struct ServerUsage {
 }
 
 pub(crate) fn run(target: &Target, command: &BalanceCommand) -> anyhow::Result<ExitCode> {
+    // A `percent` of 0 asks for the plan under the current setting.
     let (json, percent) = match command {
         BalanceCommand::Status(args) => (args.json, 0),
         BalanceCommand::Start(args) => {

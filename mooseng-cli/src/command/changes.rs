@@ -88,11 +88,17 @@ pub(crate) fn run(target: &Target, args: &ChangesArgs) -> anyhow::Result<ExitCod
     let scope = Scope::new(target, args.path.as_deref())?;
     let mut feeds = scope.feeds(since_ns)?;
     let mut listing = Listing::default();
-    let mut failure = None;
+    let mut failure: Option<anyhow::Error> = None;
     for feed in &mut feeds {
         match listing.read(feed, &filter, &printer) {
             Err(error) if args.follow && Exit::of(&error) == Exit::NoLeader => {}
-            Err(error) => failure.replace(error).iter().for_each(output::error),
+            Err(error) => {
+                // The last error becomes the command's result, so only the earlier ones are printed here.
+                if let Some(earlier) = &failure {
+                    output::error(earlier);
+                }
+                failure = Some(error);
+            }
             Ok(()) => {}
         }
     }
@@ -114,9 +120,10 @@ pub(crate) fn run(target: &Target, args: &ChangesArgs) -> anyhow::Result<ExitCod
 struct Listing {
     /// The newest ones of each cell.
     past: Vec<Change>,
-    /// The number of all.
+    /// The number of selected changes, including those that the limit has dropped.
     found: usize,
-    /// For a follower, the pages that reach beyond the start. The limit must not drop any of them.
+    /// With `--follow`, the changes in the pages that reach beyond the start of the command. Some of them are new, so
+    /// the limit must not drop any.
     overlap: Vec<Change>,
 }
 
@@ -140,7 +147,10 @@ impl Listing {
             if filter.args.follow && page.next_index > end {
                 self.overlap.extend(selected);
             } else {
-                newest.extend(selected.inspect(|_| self.found += 1));
+                for change in selected {
+                    self.found += 1;
+                    newest.push_back(change);
+                }
                 newest.drain(..if limit > 0 { newest.len().saturating_sub(limit) } else { 0 });
             }
             if !page.has_more || page.next_index >= end {
@@ -185,7 +195,7 @@ fn follow(
                         output::note(&format!("waiting: {error:#}"));
                     }
                 }
-                // The cell may have been removed.
+                // An error is fatal only if the cell is still among the current feeds. Otherwise it has been removed.
                 Err(error) if scope.feeds(since_ns)?.iter_mut().any(|known| known.continue_from(feed)) => {
                     return Err(error);
                 }

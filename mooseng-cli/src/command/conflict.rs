@@ -113,17 +113,15 @@ impl<'a> Located<'a> {
     /// Returns the cell that the path's mount uses at a junction.
     fn mounted_cell(&self, junction: &pb::Junction) -> Option<CellId> {
         let whole = admin::paths::mounted(self.typed)?;
+        // A path above the junction is extended down to it.
         let inside =
             match Path::new(OsStr::from_bytes(&junction.path)).strip_prefix(OsStr::from_bytes(&self.full)) {
                 Ok(rest) => whole.join(rest),
                 Err(_) => whole,
             };
-        Some(
-            InodeId::from_raw(
-                inside.ancestors().find_map(|ancestor| ancestor.symlink_metadata().ok())?.ino(),
-            )
-            .cell(),
-        )
+        // An inode number contains its cell. The path itself may be gone, so the nearest ancestor that exists is used.
+        let metadata = inside.ancestors().find_map(|ancestor| ancestor.symlink_metadata().ok())?;
+        Some(InodeId::from_raw(metadata.ino()).cell())
     }
 }
 

@@ -90,6 +90,8 @@ impl Discovery {
             let key = Some(keys.of(Role::Master).clone());
             Caller::with_endpoint(hello, key, Endpoint::new(NodeTls::in_memory()), nonce)
         };
+        // A chunkserver that has joined without the cluster key accepts only the restore keys. The others accept the
+        // keys that derive from the cluster key.
         let joined = caller(Keyring::for_restore(TokenKey::new(secret.bytes()).derived()));
         let keyed = || caller(Keyring::derive(secret.bytes()));
         let nodes = Dialer::new(vec![joined, keyed()]);
@@ -163,7 +165,7 @@ impl Discovery {
                 Err(error) => matches!(error, CallError::Denied { .. }),
             }
         });
-        if let Some((master, _)) = masters.iter().zip(has_group).find(|probed| probed.1) {
+        if let Some((master, _)) = masters.iter().zip(has_group).find(|(_, has_group)| *has_group) {
             bail!("the master at {master} is running. {REMEDY}");
         }
         let led = |survey: &Survey| -> Vec<String> {
@@ -171,8 +173,8 @@ impl Discovery {
             survey
                 .replies
                 .iter()
-                .filter(|answer| answer.1.leader_age_ms.is_some_and(is_recent))
-                .map(|answer| answer.0.clone())
+                .filter(|(_, reply)| reply.leader_age_ms.is_some_and(is_recent))
+                .map(|(address, _)| address.clone())
                 .collect()
         };
         let suspects = led(&self.survey);

@@ -31,7 +31,7 @@ use crate::output;
 /// How long a restored master has to serve.
 const START_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A command that uses the certificate renews it, like any other.
+/// The lifetime of the administrator's certificate that a restore issues. Commands that use it renew it as usual.
 const ADMINISTRATOR_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 
 /// The options of a machine that has no master yet.

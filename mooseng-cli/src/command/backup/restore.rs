@@ -84,6 +84,7 @@ struct Prepared {
     spool: File,
     header: pb::BackupHeader,
     backup: Backup,
+    /// The highest epoch that the lost masters may have reached. It is 0 until `prepare` has asked the chunkservers.
     epoch_seen: u64,
     /// An interrupted run has already made it the state of the master, which may be running.
     is_unpacked: bool,
@@ -205,6 +206,7 @@ impl Restored {
         if !args.ignore_signature {
             master::certify(setup, &masters)?;
         }
+        // So far, `next` has only the steps that the operator must take before chunkservers can connect.
         if self.next.is_empty() {
             let report = if args.json { restore_report::summary } else { restore_report::print_summary };
             self.report = Some(report(&Cells::of(&masters)?, REPORT_WAIT)?);

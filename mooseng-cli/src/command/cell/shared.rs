@@ -185,9 +185,9 @@ pub(super) fn selected<'a>(
         "that region has the only copy of {}: omit --region to remove the directory",
         shown(&junction.path)
     );
-    // The founders of a directory are given up together.
-    let is_unborn = all().all(|cell| cell.phase() == pb::CellPhase::Creating);
-    Ok(Some((junction, if is_unborn { all().cloned().collect() } else { named })))
+    // If no member has become active yet, removing any of them removes all.
+    let is_being_created = all().all(|cell| cell.phase() == pb::CellPhase::Creating);
+    Ok(Some((junction, if is_being_created { all().cloned().collect() } else { named })))
 }
 
 /// Removes some members of a directory, or all. Without `--force` no change is lost, and the last member must be empty.
@@ -207,6 +207,7 @@ pub(super) fn remove(
         members.iter().filter(|member| is_whole && !args.force && member.phase() != pb::CellPhase::Creating)
     {
         let report = leading_report(info).with_context(|| format!("{} has no leader, so it may have files: start its masters, or destroy the directory with --force", title(path, info)))?;
+        // An empty cell has one inode, its root directory.
         ensure!(report.inodes <= 1, "{}", not_empty(path, info));
     }
     // New members depend on older ones, so they go first.

@@ -50,7 +50,7 @@ impl Sharing {
                 recovery_point_age_ms: status
                     .recovery_point_age_ms
                     .zip(cell.report_age_ms)
-                    .map(|(a, b)| a.saturating_add(b)),
+                    .map(|(when_reported, report_age)| when_reported.saturating_add(report_age)),
                 rounds: status.rounds,
                 bytes_to_do: status.bytes_to_do,
                 fetched_bytes: status.fetched_bytes,

@@ -140,6 +140,7 @@ impl Summary {
     pub(super) fn contents(&self) -> String {
         match self.inodes.zip(self.used_bytes) {
             Some((inodes, bytes)) => {
+                // The cell's root directory does not count.
                 let objects = inodes.saturating_sub(1);
                 let bytes = output::bytes(bytes);
                 format!("{objects} {} ({bytes})", if objects == 1 { "object" } else { "objects" })

@@ -254,7 +254,9 @@ pub(super) fn show(args: &ShowArgs) -> anyhow::Result<()> {
         ("state", Some(format!("{}; only `mooseng cert list` knows of revocation", shown.state))),
     ];
     for (label, value) in rows {
-        value.inspect(|value| output::line(&format!("{label:<12}{value}")));
+        if let Some(value) = value {
+            output::line(&format!("{label:<12}{value}"));
+        }
     }
     Ok(())
 }

@@ -61,11 +61,11 @@ pub(super) fn run(masters: &Masters, args: &RevokeArgs) -> anyhow::Result<()> {
                 )
             })
     };
-    // A machine keeps all of its certificates if one of them cannot be revoked.
+    // Dry runs come first, so that a machine keeps all of its certificates if one of them cannot be revoked.
     for certificate in &chosen {
         revoke(certificate, true).map(drop)?;
     }
-    // Afterwards this command's own certificate may be refused.
+    // This is asked before the revocation, after which this command's own certificate may be refused.
     let keys = admitting_keys(&chosen, &security::status(masters)?.revoked_keys);
     let count =
         if let [_] = chosen[..] { "1 certificate".into() } else { format!("{} certificates", chosen.len()) };
@@ -76,6 +76,7 @@ pub(super) fn run(masters: &Masters, args: &RevokeArgs) -> anyhow::Result<()> {
         if !args.yes {
             confirm(&format!("revoke {count}"), "revocation is permanent, and closes open connections")?;
         }
+        // Administrators come last, because one of those certificates may be the one that this command uses.
         chosen.sort_by_key(|certificate| certificate.role == "admin");
         chosen =
             chosen.iter().map(|certificate| revoke(certificate, false)).collect::<anyhow::Result<_>>()?;
@@ -118,10 +119,11 @@ fn select(all: &[Certificate], word: &str) -> anyhow::Result<Vec<Certificate>> {
         certificate.name == word || certificate.name.as_bytes() == output::unescape(word.as_bytes())
     });
     let shown = output::name(word);
-    match (by_id.len(), by_name.is_empty() || word.starts_with("id:") && !by_id.is_empty()) {
+    let is_id = by_name.is_empty() || word.starts_with("id:") && !by_id.is_empty();
+    match (by_id.len(), is_id) {
         (0, true) => bail!("no certificate has the name or id {shown}; `mooseng cert list` shows them"),
         (0, false) => Ok(by_name),
-        (count, is_id) => {
+        (count, _) => {
             ensure!(
                 is_id,
                 "{shown} is both a name and the start of an id; give id:DIGITS for each certificate"

@@ -34,7 +34,7 @@ pub(super) struct Feed {
     source: Source,
     /// What precedes the paths in the pages.
     top: Vec<u8>,
-    /// The wanted path below that.
+    /// The wanted path below that; empty if the whole cell is wanted.
     path: Vec<u8>,
     since_ns: i64,
     next: Option<HistoryCursor>,
@@ -80,6 +80,7 @@ impl Feed {
 
     /// Returns the index of the next log entry, without moving on.
     pub(super) fn end_index(&self) -> anyhow::Result<u64> {
+        // The first request learns the epoch. The reply to a cursor beyond the end then names the real end.
         let epoch = self.ask(None, i64::MAX)?.next.unwrap_or_default().epoch;
         let beyond = HistoryCursor { epoch, index: u64::MAX, ordinal: 0 };
         Ok(self.ask(Some(beyond), i64::MAX)?.next.unwrap_or_default().index)
@@ -103,7 +104,10 @@ impl Feed {
     fn follow_switch(&mut self) -> Option<i64> {
         let Source::Mount(directory, known) = &mut self.source else { return None };
         let inode = directory.metadata().ok()?.ino();
-        known.replace(inode).filter(|earlier| *earlier != inode)?;
+        let earlier = known.replace(inode)?;
+        if earlier == inode {
+            return None;
+        }
         self.next = None;
         self.since_ns = SystemClock::default().wall().raw();
         Some(self.since_ns)
@@ -113,6 +117,7 @@ impl Feed {
         let is_near = |path: &[u8]| {
             !path.is_empty() && (is_at_or_below(path, &self.path) || is_at_or_below(&self.path, path))
         };
+        // Only the cell in which a change was made knows its author, so a change without one came from another cell.
         let is_received = matches!(self.source, Source::Leader(_, Origin::Own))
             && change.author.as_ref().is_none_or(|author| author.client.is_empty())
             && change.action() != HistoryAction::Restore;

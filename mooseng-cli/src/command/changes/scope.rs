@@ -39,7 +39,7 @@ impl<'a> Scope<'a> {
         let Some(typed) = typed else { return Ok(Self::Cluster { target, path: b"/".to_vec() }) };
         OnLocalPath::Note.check(&typed)?;
         let cells = Cells::open(target)?;
-        // A mount would wait for a silent cell.
+        // Resolving links goes through the mount, which would hang if the path is in a cell that does not answer.
         let real = if cells.silent_below(&typed).is_ok() { paths::resolved(&typed)? } else { typed };
         Ok(Self::Cluster { target, path: admin::from_root(&cells, &real)? })
     }
@@ -75,11 +75,12 @@ impl<'a> Scope<'a> {
     }
 }
 
+/// Whether another cell is the primary of this one, which `--cell` has not selected.
 fn is_mirror(cells: &Cells, cell: CellId) -> bool {
-    cells.selected.is_none()
-        && cells
-            .junction(cell)
-            .is_some_and(|junction| ![0, u32::from(cell.raw())].contains(&junction.primary))
+    // A shared directory has no primary, which the map gives as 0.
+    let has_other_primary =
+        |junction: &pb::Junction| junction.primary != 0 && junction.primary != u32::from(cell.raw());
+    cells.selected.is_none() && cells.junction(cell).is_some_and(has_other_primary)
 }
 
 /// Mirrors and the members of a shared directory repeat each other's changes. Only the first cell knows the author.

@@ -58,14 +58,19 @@ impl Definition {
     }
 }
 
-/// Each capital letter is a label, as in MooseFS. A repeated one has no effect, so `SSD` was meant as a word.
+/// Returns a note if a goal has a run of capitals with a repeated letter. Each capital is a label of its own, as in
+/// MooseFS, and repeating one has no effect. So `SSD` was probably meant as the one label `ssd`.
 fn capital_word_note(goal: &str) -> Option<String> {
+    // The labels come before any options, which begin with `/` or `:`.
     let servers = goal.split(['/', ':']).next()?;
-    // With its `%`, the name of a region is no run of capitals.
+    // A region is written `%NAME`, and its name may well have capitals. Its `%` stays part of the word, so that the
+    // word fails the test for capitals below.
     let mut words = servers.split(|c: char| !c.is_ascii_alphanumeric() && !"%-_.".contains(c));
     words.find_map(|word| {
+        // A count may precede the labels, as in `2SSD`.
         let word = word.trim_start_matches(|c: char| c.is_ascii_digit());
-        let (_, letter) = word.char_indices().find(|(at, c)| word[..*at].contains(*c))?;
+        let repeats_earlier_letter = |&(at, letter): &(usize, char)| word[..at].contains(letter);
+        let (_, letter) = word.char_indices().find(repeats_earlier_letter)?;
         word.bytes().all(|byte| byte.is_ascii_uppercase()).then(|| {
             let lower = word.to_ascii_lowercase();
             format!(

@@ -48,7 +48,7 @@ pub(super) fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitC
         fetch_classes(target, "")?.into_iter().map(|class| class.definition).collect();
     let done = plan(&classes, &known, args.replace)?;
     let done = ImportReport { schema: 1, dry_run, ..done };
-    // Each class that changes, with the name of the one that it replaces.
+    // Each class that changes, with the name of the one that it replaces, which is empty for a new class.
     let changes: Vec<(&str, &Definition)> =
         (classes.iter().filter(|class| !done.unchanged.contains(&class.name)))
             .map(|class| (if done.changed.contains(&class.name) { class.name.as_str() } else { "" }, class))

@@ -163,7 +163,8 @@ fn wait_for_join_request(masters: &Masters, name: &str, stop: &AtomicBool) -> an
         if known || clock.monotonic() > JOIN_REQUEST_TIMEOUT || stop.load(Ordering::Relaxed) {
             return Ok(status);
         }
-        if !std::mem::replace(&mut announced, true) {
+        if !announced {
+            announced = true;
             output::note(&format!("waiting for a join request from {name}"));
         }
         clock.sleep(POLL_INTERVAL);
@@ -189,6 +190,7 @@ impl Joining<'_> {
             let status = admin::cluster_status(self.masters).ok();
             let found = status.as_ref().and_then(|status| Some((status.find(self.name)?, status)));
             if let Some((master, status)) = found {
+                // Without a leader the commit index is unknown. `u64::MAX` stands for that, and no master reaches it.
                 let commit = status.leader().map_or(u64::MAX, |leader| leader.commit_index);
                 if is_caught_up(master, commit, self.args.learner) {
                     return Ok(Some((master.clone(), clock.monotonic())));
@@ -245,6 +247,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
     let clock = SystemClock::default();
     let reply = loop {
         match admin::call_leader(&masters, &request) {
+            // The new leader may refuse until it has learnt which masters are reachable.
             Err(_) if leads.is_some() && args.transfer && clock.monotonic() < DISCOVERY_TIMEOUT => {
                 clock.sleep(POLL_INTERVAL);
             }

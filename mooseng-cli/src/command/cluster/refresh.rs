@@ -114,7 +114,8 @@ fn detours(
     let mut detours = configured.to_vec();
     detours.retain(|address| members.iter().all(|member| member.address != *address));
     let has_working_detour = detours.iter().any(|address| master_at(address).is_some_and(is_member));
-    // An address without a reply is that of a former master, or the only way to one that is down.
+    // An address without a reply belongs to a former master, or is the only way to a member that is down. It is kept
+    // only if this machine needs detours at all, and some member does not reply at its own address.
     let may_lack_a_path =
         has_working_detour && members.iter().any(|member| master_at(&member.address).is_none());
     detours.retain(|address| master_at(address).map_or(may_lack_a_path, is_member));

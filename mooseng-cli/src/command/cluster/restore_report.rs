@@ -193,6 +193,7 @@ impl Summary {
                 // A leader that was elected meanwhile has not counted yet.
                 self.searching |= reply.is_searching;
                 for pb::RestoredFile { inode, may_repeat } in reply.files {
+                    // Only the files that may be listed again are remembered.
                     let is_new = if may_repeat { seen.insert(inode) } else { !seen.contains(&inode) };
                     *count += u64::from(is_new);
                     if is_new && self.listed_files < extent.listed {
@@ -203,7 +204,10 @@ impl Summary {
                 let after = reply.next;
                 let after_holder = reply.next_holder;
                 next = (after != 0).then_some(RestoreReportRequest { after, after_holder, ..request });
-                self.more_files |= next.take_if(|_| *count >= extent.counted).is_some();
+                if next.is_some() && *count >= extent.counted {
+                    next = None;
+                    self.more_files = true;
+                }
                 if next.is_none() || batch.len() >= BATCH {
                     let names = admin::find_names(masters, batch.drain(..))?;
                     let cell = masters.cell().raw();

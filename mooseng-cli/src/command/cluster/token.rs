@@ -201,7 +201,7 @@ fn create(
 }
 
 impl TokenArgs {
-    /// Returns what stands in the place of the token's export.
+    /// Returns the token's `export` field: the id of an export, the value that marks an S3 gateway, or 0 for neither.
     fn scope(&self, masters: &Masters) -> anyhow::Result<u32> {
         if let Some(name) = &self.export {
             return export_id(masters, name);

@@ -111,6 +111,7 @@ fn plan<'a>(
     let named = discard.iter().map(|word| select(versions, word).context("--discard"));
     let named = named.collect::<anyhow::Result<Vec<_>>>()?;
     ensure!(!named.iter().any(|version| is_kept(version)), "--keep and --discard name the same version");
+    // Without `--discard`, all other versions are deleted.
     let is_named = |version: &Version| named.is_empty() || named.iter().any(|named| named.id == version.id);
     Ok((kept, versions.iter().filter(|version| !is_kept(version) && is_named(version)).collect()))
 }

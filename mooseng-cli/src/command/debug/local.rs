@@ -68,7 +68,8 @@ fn add(bundle: &mut Bundle, name: String, path: &Path) {
     }
 }
 
-/// Reads the last whole lines of a file, so that no secret is cut to a length that is not recognised.
+/// Reads the last whole lines of a file. A partial line could hold the rest of a secret, which the redaction would not
+/// recognise as one.
 fn tail(path: &Path) -> io::Result<Vec<u8>> {
     let found = fs::metadata(path)?;
     if !found.is_file() {
@@ -99,7 +100,8 @@ fn mounts() -> String {
     lines.filter(|line| line.starts_with("/dev/") || line.contains("mooseng")).collect()
 }
 
-/// Describes each MooseNG process, and where its threads wait. Command lines and environments may hold secrets.
+/// Describes each MooseNG process, and where its threads wait. It omits command lines and environments, which may hold
+/// secrets.
 fn processes() -> String {
     let read = |dir: &Path, name: &str| fs::read_to_string(dir.join(name)).unwrap_or_default();
     let is_ours = |dir: &PathBuf| name(dir).parse::<u32>().is_ok() && read(dir, "comm").contains("mooseng");
