@@ -205,7 +205,7 @@ impl Registry {
         for (removed, _) in self.servers.extract_if(.., |id, _| !known.contains(id)) {
             self.copies.remove_server(removed);
             self.broken_chains.forget_server(removed);
-            // It may have been the only server of the second host.
+            // Its removal may leave a single host, and copies can then no longer be spread over hosts.
             self.placement_version += 1;
         }
         self.locate_servers();
@@ -332,12 +332,12 @@ impl Registry {
         !self.servers.is_empty() && !self.servers.values().any(|server| server.is_up(now))
     }
 
-    /// Returns those of `servers` that are up and, with `sure`, have reported a copy of `chunk`.
+    /// Returns those of `servers` that are up and, with `needs_report`, have reported a copy of `chunk`.
     #[must_use]
-    pub fn up_with(&self, chunk: ChunkId, sure: bool, servers: &[ServerId], now: Duration) -> Vec<ServerId> {
+    pub fn up_with(&self, chunk: ChunkId, needs_report: bool, servers: &[ServerId], now: Duration) -> Vec<ServerId> {
         let replica = ReplicaId::full_copy(chunk);
         let has = |id: ServerId, server: &KnownServer| {
-            !sure || (server.has_reported(chunk.cell()) && self.copy(id, replica).is_some())
+            !needs_report || (server.has_reported(chunk.cell()) && self.copy(id, replica).is_some())
         };
         let is_up =
             |id: &ServerId| self.servers.get(id).is_some_and(|server| server.is_up(now) && has(*id, server));

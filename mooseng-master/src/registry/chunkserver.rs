@@ -79,6 +79,7 @@ pub struct KnownServer {
     pub(super) claims: clones::Claims,
     pub(super) coverage: coverage::Coverage,
     pub(super) probes: problems::Probes,
+    /// The copies assigned to it since its last heartbeat.
     pub(super) recently_given: u64,
     /// When it was admitted to report over this connection, or last sent a page of a full report.
     pub(super) reporting_at: Option<Duration>,
@@ -139,7 +140,8 @@ impl KnownServer {
         self.disks.iter().any(|disk| !disk.failed && !disk.closed && fits(disk))
     }
 
-    /// Returns what the server must not share with another under a goal's rule; `None` if it has none of the rule's labels.
+    /// Returns the name of the failure domain that the server must not share with another under a goal's rule; `None`
+    /// if it has none of the rule's labels. Only a rack's name needs both parts.
     pub(crate) fn domain<'a>(&'a self, rule: &'a Distinguish) -> Option<[&'a str; 2]> {
         let place = self.location();
         Some(match rule {

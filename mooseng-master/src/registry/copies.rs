@@ -62,7 +62,7 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    /// Begins a full report. The earlier ones stay valid until it ends.
+    /// Begins a full report, and returns its position in `owners`. The earlier ones stay valid until it ends.
     pub(super) fn begin_report(&mut self, server: ServerId) -> u32 {
         let report = u32::try_from(self.owners.len()).unwrap_or(u32::MAX);
         self.owners.push(Some(server));
@@ -106,6 +106,7 @@ impl Copies {
         let CellCopies { table, counts } = self.cells.entry(replica.chunk().cell()).or_default();
         counts.resize(owners.len(), 0);
         table.update(replica.chunk(), |entries| {
+            // This drops the replica's old entries, and also those of the chunk that belong to void reports.
             entries.retain(|entry| {
                 let stays = entry.owner(owners).is_some_and(|owner| (owner, entry.index) != (server, index));
                 counts[entry.report as usize] -= u64::from(!stays && entry.is_copy());
@@ -164,7 +165,9 @@ impl Copies {
         let mut matched = 0;
         let mut last = None;
         for (searched, (chunk, entry)) in entries.take_while(|(chunk, _)| *chunk < chunks.end).enumerate() {
-            if last.replace(chunk) != Some(chunk) && (matched >= limit || searched >= SEARCHED_MAX) {
+            let is_next_chunk = last != Some(chunk);
+            last = Some(chunk);
+            if is_next_chunk && (matched >= limit || searched >= SEARCHED_MAX) {
                 return (found, chunk);
             }
             if entry.is_copy()

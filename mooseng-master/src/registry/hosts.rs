@@ -1,7 +1,7 @@
 //! Groups the chunkservers into hosts, and locates them (docs/design/repair.md#hosts).
 //!
 //! Two servers are on one host if they report the same machine or announce the same host, directly or through others.
-//! Each kind of evidence only joins servers, because a host that counts as two loses data.
+//! Evidence can only join servers, never separate them: a host that counted as two could get all copies of a chunk.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ impl Registry {
         if before == machine {
             return;
         }
-        // A machine has a new id after each boot. Its servers that have yet to return stay with the first one.
+        // A machine has a new id after each boot. Its servers that have yet to reconnect get that id too, so that they
+        // stay on one host with the first that has.
         if before.is_some() && machine.is_some() {
             for other in self.servers.values_mut() {
                 if other.machine == before && other.conn.is_none() {
@@ -68,6 +69,7 @@ impl Registry {
 
 /// Returns for each server the position of the first one on its host.
 fn first_of_each_host(servers: &[&KnownServer]) -> Vec<usize> {
+    // This is a union-find forest, in which each server links to an earlier one on its host, or to itself.
     let mut links: Vec<usize> = (0..servers.len()).collect();
     let mut seen = BTreeMap::new();
     for (position, server) in servers.iter().enumerate() {

@@ -21,8 +21,8 @@ impl KnownServer {
 }
 
 impl Registry {
-    /// Whether a server may send reports now. One that has to wait asks again with its next heartbeat. Once a server has
-    /// reported, its changes must always arrive.
+    /// Whether a server may send reports now; a new admission is recorded. One that has to wait asks again with its
+    /// next heartbeat. Once a server has reported, its changes must always arrive.
     pub(crate) fn admit_reports(&mut self, id: ServerId, now: Duration) -> bool {
         if self.servers.get(&id).is_none_or(|server| server.reported || server.reporting_at.is_some()) {
             return true;
@@ -46,7 +46,8 @@ impl Registry {
     /// Applies a report that arrived at `now`. Returns `false` if the server is unknown.
     pub(crate) fn receive(&mut self, id: ServerId, report: &Report, now: Option<Duration>) -> bool {
         let Some(server) = self.servers.get_mut(&id) else { return false };
-        // Earlier releases send no heartbeat during a full report, and a long link holds heartbeats back.
+        // The report counts as a heartbeat, because earlier releases send none during a full report, and a long link
+        // holds heartbeats back.
         if let Some(now) = now
             && (report.full || !self.links.is_empty())
         {

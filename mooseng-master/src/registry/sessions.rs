@@ -395,13 +395,17 @@ impl Sessions {
         let mut by_age: Vec<_> = self.sessions.iter().collect();
         by_age.sort_by_key(|(_, session)| session.lapse.map(|_| session.lapsed_for(now)));
         let mut lapsed = BTreeMap::new();
-        let mut is_over = |session: &Session| {
+        let mut due = Vec::new();
+        for (id, session) in by_age {
+            // The lapsed sessions of each export are counted from the one that has lapsed last.
             let rank: &mut usize = lapsed.entry(export_of(&session.client)).or_default();
             *rank += usize::from(session.lapse.is_some());
             let is_too_old = session.lapsed_for(now) >= reclaim || *rank > LAPSED_MAX;
-            session.is_replaced(now) || (session.is_silent(now, timeout) && is_too_old)
-        };
-        by_age.into_iter().filter(|(_, session)| is_over(session)).map(|(id, _)| *id).collect()
+            if session.is_replaced(now) || (session.is_silent(now, timeout) && is_too_old) {
+                due.push(*id);
+            }
+        }
+        due
     }
 
     /// Sessions that have lapsed, or have been silent for `timeout` and should.

@@ -21,7 +21,7 @@ impl Registry {
         self.stack_source([vec![(chunk, row.clone())], state.shared_chunks().bases_of(row)].concat(), now)
     }
 
-    /// Like [`Self::extent_source`], given a chunk and all those underneath it.
+    /// Like [`Self::extent_source`], given a chunk and all those underneath it, from the top down.
     pub(crate) fn stack_source(
         &self,
         mut stack: Vec<(ChunkId, ChunkRow)>,
@@ -32,7 +32,7 @@ impl Registry {
             Some(Patch {
                 chunk: *chunk,
                 version: self.stored_version(*chunk, row, now),
-                addresses: self.holders(*chunk, row, now).into_iter().map(|holder| holder.0).collect(),
+                addresses: self.holders(*chunk, row, now).into_iter().map(|(address, _)| address).collect(),
                 patched: row.below.as_ref()?.patched.clone(),
                 below_length: base.valid_length,
             })
@@ -43,7 +43,7 @@ impl Registry {
         let holders = self.holders(chunk, &row, now);
         let replicas = match row.layout.code() {
             Some(code) => SourceReplicas::Shards { code, shards: holders },
-            None => SourceReplicas::Copies(holders.into_iter().map(|holder| holder.0).collect()),
+            None => SourceReplicas::Copies(holders.into_iter().map(|(address, _)| address).collect()),
         };
         let version = self.stored_version(chunk, &row, now);
         Some(ExtentSource { chunk, version, length, replicas, patches }).filter(ExtentSource::is_readable)

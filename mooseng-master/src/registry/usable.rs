@@ -62,6 +62,7 @@ impl Registry {
 }
 
 impl Space<'_> {
+    /// Returns the bytes of files that fit.
     fn fitting(&self) -> u64 {
         let per_replica = self.limit(self.servers, self.goal.copies().len()).min(self.limit_by_labels());
         per_replica.saturating_mul(self.goal.code().map_or(1, |code| code.data().into()))
@@ -78,6 +79,8 @@ impl Space<'_> {
         {
             *lots.entry(copy).or_default() += 1;
         }
+        // `set` has a bit for each expression in `lots`. It sets no limit if too few servers match and placement may
+        // use others instead.
         let limit_of_set = |set: u32| {
             let chosen = || (0..).zip(&lots).filter(move |(bit, _)| set >> bit & 1 == 1).map(|(_, lot)| lot);
             let matches = |server: &&KnownServer| {

@@ -49,15 +49,15 @@ impl Tally {
         let doubtful = doubtful.count();
         let present = live + view.unlisted.len();
         let mut conditions = 0;
-        let mut is = |condition: Condition, so: bool| conditions |= u8::from(so) << condition as u8;
+        let mut set_if = |condition: Condition, applies: bool| conditions |= u8::from(applies) << condition as u8;
         let readable = live + doubtful;
-        is(Condition::Missing, readable == 0);
-        is(Condition::Endangered, readable == 1 && view.wanted > 1);
-        is(Condition::UnderGoal, readable > 1 && live < view.wanted);
-        is(Condition::OverGoal, present > view.wanted || !view.unlisted.is_empty());
-        is(Condition::InDoubt, doubtful > 0 || view.differs);
+        set_if(Condition::Missing, readable == 0);
+        set_if(Condition::Endangered, readable == 1 && view.wanted > 1);
+        set_if(Condition::UnderGoal, readable > 1 && live < view.wanted);
+        set_if(Condition::OverGoal, present > view.wanted || !view.unlisted.is_empty());
+        set_if(Condition::InDoubt, doubtful > 0 || view.differs);
         let must_move = !view.moves.leaving.is_empty() || !view.moves.inside.is_empty();
-        is(Condition::Misplaced, must_move || view.moves.blocked_by().is_some());
+        set_if(Condition::Misplaced, must_move || view.moves.blocked_by().is_some());
         Self { wanted: narrow(view.wanted), live: narrow(live), conditions }
     }
 
@@ -201,9 +201,9 @@ fn rescue(view: &ChunkView) -> Option<Step> {
     if view.granted.raw() == u32::MAX {
         return None;
     }
-    let left =
+    let listed_copy_on =
         |server| view.listed.iter().find(|(other, state)| *other == server && state.version().is_some());
-    let &(server, state) = view.accepted.and_then(left).or_else(|| first_in_doubt(view))?;
+    let &(server, state) = view.accepted.and_then(listed_copy_on).or_else(|| first_in_doubt(view))?;
     // An older copy that an administrator has chosen is taken as it is.
     let is_verified = !matches!(state, CopyState::InDoubt { verified: false, .. });
     Some(reconcile_on(view, server, is_verified))

@@ -97,7 +97,8 @@ impl<'a> Inspector<'a> {
             }
             if let Some(patch) = &patch {
                 view.is_patched_now = !patch.is_quiet();
-                // Once the file is no longer changing, the chunk is merged with a large patch, or for another code.
+                // Once the file is idle, the chunk returns to full copies to be merged with its patch, if the patch is
+                // large or another code is wanted.
                 let is_due = view.wanted != code || state.shared_chunks().merge_pays(patch);
                 view.wanted.take_if(|_| is_due && state.goals().is_idle(row.inode, now));
             }
@@ -169,7 +170,7 @@ impl<'a> Inspector<'a> {
             let good = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. }));
             let good: Vec<ServerId> = good.map(|(server, _)| *server).collect();
             view.wanted = copies_wanted(goals, &good, &drained, registry, home);
-            // Their replacement may take several copies, so placement must not count them while some are lacking.
+            // Replacing a leaving copy may take several, so placement must not count it while some are lacking.
             view.moves.leaving =
                 good.into_iter().filter(|server| must_leave(*server, &drained, registry, home)).collect();
         }
@@ -182,8 +183,10 @@ impl<'a> Inspector<'a> {
                 moves.is_unsatisfiable = self.demand(chunk, row).strict.iter().any(is_broken);
             }
             let moves = moves.or_transfer(transfer, wanted, listed, unlisted);
-            rule.into_iter()
-                .fold(moves, |moves, rule| moves.across_regions(rule, registry, goals, listed, unlisted))
+            match rule {
+                Some(rule) => moves.across_regions(rule, registry, goals, listed, unlisted),
+                None => moves,
+            }
         });
     }
 
@@ -220,6 +223,7 @@ pub(crate) fn holes_to_confirm(state: &MetaState, row: &ChunkRow) -> ByteRanges 
 fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView) {
     let committed = view.committed;
     let floor = state.timelines().next_version(chunk, view.committed);
+    // The versions between `committed` and `floor` are those that the lost history may have used.
     if floor.raw() - committed.raw() <= 1 {
         return;
     }

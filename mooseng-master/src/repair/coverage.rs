@@ -40,11 +40,11 @@ pub(crate) fn contributing(
     others: &[ServerId],
     registry: &Registry,
 ) -> Vec<ServerId> {
-    let now = kept(goal, servers, registry);
-    if goal.distinguish().is_none() || now.len() == goal.copies().len() {
-        return now;
+    let counted = kept(goal, servers, registry);
+    if goal.distinguish().is_none() || counted.len() == goal.copies().len() {
+        return counted;
     }
-    // Placement takes a nearly full server only if it must.
+    // Placement takes a nearly full server only if it must, so presenting `others` as such prefers `servers`.
     let others =
         candidates(others, registry).into_iter().filter(|candidate| !servers.contains(&candidate.server));
     let mut all = candidates(servers, registry);
@@ -100,6 +100,7 @@ pub(super) fn useful(
     useful.into_iter().collect()
 }
 
+/// Returns how many of the goal's copies have no matching server among `servers`.
 pub(super) fn lacking(goal: &Goal, servers: &[ServerId], registry: &Registry) -> usize {
     goal.copies().len() - kept(goal, servers, registry).len()
 }

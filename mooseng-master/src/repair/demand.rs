@@ -11,7 +11,7 @@ const HOLDERS_AT_ONCE: usize = 64;
 /// What the holders of a chunk ask of it.
 #[derive(Clone, Debug)]
 pub(crate) struct Demand {
-    /// At least one. Several all ask for full copies, and the first for the most.
+    /// At least one goal. If there are several, all ask for full copies, and the first for the most.
     pub(crate) goals: Vec<Goal>,
     pub(crate) strictness: Strictness,
     /// The holders' own goals that admit no other server.
@@ -52,8 +52,8 @@ impl Inspector<'_> {
         if !state.goals().may_have_other_holders(row) {
             return Demand::of(Vec::from_iter(state.goals().goal_for(row, now)));
         }
-        let (mut classes, more) = state.goals().holder_classes(chunk, row, &[], HOLDERS_AT_ONCE, now);
-        let needs_scan = !more.is_empty();
+        let (mut classes, next_cursor) = state.goals().holder_classes(chunk, row, &[], HOLDERS_AT_ONCE, now);
+        let needs_scan = !next_cursor.is_empty();
         if needs_scan && let Some(scanned) = ledger.holder_scans.result(chunk) {
             classes.extend(scanned);
         }
@@ -68,8 +68,10 @@ impl Inspector<'_> {
         file: InodeId,
         servers: &[ServerId],
     ) -> Option<(Vec<ServerId>, usize)> {
-        let (class, state) =
-            self.ledger.mixed.contains(chunk).then(|| self.state.goals().class_in_use(file, self.now))??;
+        if !self.ledger.mixed.contains(chunk) {
+            return None;
+        }
+        let (class, state) = self.state.goals().class_in_use(file, self.now)?;
         let goal = Some(class.goal(state).while_written())
             .filter(|goal| !goal.copies().iter().any(LabelExpression::is_any))?;
         let is_wanted = |id: &ServerId| {

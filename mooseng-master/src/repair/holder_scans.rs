@@ -9,6 +9,7 @@ use mooseng_types::{ChunkId, TimeNs};
 #[derive(Debug)]
 struct Scan {
     chunk: ChunkId,
+    /// Where the scan continues; empty at its start.
     cursor: Vec<u8>,
     found: HolderClasses,
 }
@@ -72,9 +73,12 @@ impl HolderScans {
             }
         }
         self.unknown.remove(&chunk);
-        (self.results.insert(chunk, found.clone()) != Some(found)).then_some(chunk)
+        let before = self.results.insert(chunk, found.clone());
+        (before != Some(found)).then_some(chunk)
     }
 
+    /// Begins the scan of a chunk without a result, or else of the next requested one after `repeated`, wrapping
+    /// around.
     fn begin(&mut self) -> Option<Scan> {
         let chunk = self.unknown.first().copied().or_else(|| {
             let later = self.requested.range(

@@ -89,9 +89,11 @@ pub(crate) struct Ledger {
     by_condition: BTreeMap<Condition, ChunkSet>,
     /// Chunks on some server that have no row and are not about to be deleted.
     unknown: ChunkSet,
+    /// The chunks that need work, by the urgency of their next step.
     todo: BTreeMap<Urgency, ChunkSet>,
     /// Marked chunks.
     due: BTreeMap<ChunkId, Mark>,
+    /// The marked chunks, by the time at which they are due.
     by_time: BTreeSet<(Duration, ChunkId)>,
     /// The versions that this leader has reserved for repair.
     reserved: BTreeMap<ChunkId, ReservedVersion>,
@@ -292,8 +294,8 @@ impl Ledger {
         self.quiescer.end(chunk);
     }
 
-    /// Has a chunk quiesced that is leased while it needs work. Its writers may void every attempt otherwise, even
-    /// if no assessment ever meets one of them.
+    /// Records a write lease on a chunk. If the chunk needs work, it is to be quiesced: its writers could otherwise
+    /// void every attempt, even if no assessment ever finds it leased.
     pub(crate) fn note_write(&mut self, chunk: ChunkId, now: Duration) {
         if let Some((urgency, _)) = self.todo.iter().find(|(_, list)| list.contains(chunk)) {
             self.quiescer.need(chunk, *urgency, now);

@@ -55,7 +55,7 @@ impl Inspector<'_> {
     /// Returns the replicas of a chunk on the servers that still count.
     fn present(self, chunk: ChunkId) -> impl Iterator<Item = Replica> {
         let is_present =
-            move |replica: &Replica| self.ledger.availabilities.of(replica.0) != Availability::Gone;
+            move |(server, ..): &Replica| self.ledger.availabilities.of(*server) != Availability::Gone;
         self.registry.replicas(chunk).into_iter().filter(is_present)
     }
 
@@ -93,7 +93,7 @@ impl Inspector<'_> {
         (!servers.is_empty() && !is_whole).then(|| Step::FollowMerge(servers.into_iter().collect()))
     }
 
-    /// Finds the replicas of a chunk that have lost versions.
+    /// Searches for replicas with a version that the lost history has made, and decides whether the row adopts them.
     fn search_versions(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
         let lost = self.state.timelines().lost_versions(chunk, row);
         if lost.is_empty() || row.lease.is_some() {
@@ -102,7 +102,9 @@ impl Inspector<'_> {
         let (newer, others): (Vec<Replica>, Vec<Replica>) = (self.present(chunk))
             .filter(|(.., copy)| copy.version >= row.committed)
             .partition(|(.., copy)| lost.contains(&copy.version));
-        newer.first()?;
+        if newer.is_empty() {
+            return None;
+        }
 
         let listed = row.layout.copies().unwrap_or_default();
         let is_listed = |(server, index, _): &&Replica| *index == 0 && listed.contains(server);
@@ -112,8 +114,8 @@ impl Inspector<'_> {
         }
         if newer.iter().any(|replica| is_listed(&replica)) {
             let version =
-                newer.iter().filter(|replica| replica.1 == 0).map(|replica| replica.2.version).max()?;
-            let has_newest = newer.iter().filter(is_listed).any(|replica| replica.2.version == version);
+                newer.iter().filter(|(_, index, _)| *index == 0).map(|(.., copy)| copy.version).max()?;
+            let has_newest = newer.iter().filter(is_listed).any(|(.., copy)| copy.version == version);
             let is_noted = (row.holes.is_empty() || row.is_shared())
                 && self
                     .state
@@ -126,7 +128,7 @@ impl Inspector<'_> {
             return None;
         }
 
-        let versions: BTreeSet<ChunkVersion> = newer.iter().map(|replica| replica.2.version).collect();
+        let versions: BTreeSet<ChunkVersion> = newer.iter().map(|(.., copy)| copy.version).collect();
         let step = versions.into_iter().rev().find_map(|version| match adopt_copies(&newer, version) {
             Some(step) if !self.state.timelines().has_new_patch(chunk, row) => Some(step),
             _ => self.adopt_shards(chunk, row, &newer, version),
@@ -188,7 +190,8 @@ impl Inspector<'_> {
         }
 
         let code = code.filter(|code| shards.range(..=code.shards()).count() >= code.data().into())?;
-        // A row names a server for every shard. Repair sees that this one lacks it, and rebuilds it.
+        // A row names a server for every shard, so a missing shard gets an unused server. Repair sees that this server
+        // lacks the shard, and rebuilds it.
         let mut unused =
             self.registry.iter().map(|(id, _)| id).filter(|id| shards.values().all(|shard| shard != id));
         let any = *shards.values().next()?;

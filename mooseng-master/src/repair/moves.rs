@@ -64,24 +64,26 @@ impl Moves {
             listed.iter().partition(|server| leaves(server));
         let only_matching = leaving.is_empty();
         let can_be_wrong = goals.iter().any(has_rules);
-        let mut right = staying.clone();
+        // `counted` are the staying copies that serve the goals. The rest are spare, and as many of those leave as can
+        // be replaced by a copy on a matching server.
+        let mut counted = staying.clone();
         if can_be_wrong || goals.iter().all(|goal| listed.len() > goal.copies().len()) {
-            right = needed(goals, &staying, registry);
+            counted = needed(goals, &staying, registry);
         }
-        let mut better = 0;
-        if can_be_wrong && right.len() < staying.len() {
+        let mut replaceable = 0;
+        if can_be_wrong && counted.len() < staying.len() {
             let others = registry.iter().map(|(server, _)| server);
             let others: Vec<ServerId> = others
                 .filter(|other| !listed.contains(other) && mode(other) == Some(ServerMode::Normal))
                 .collect();
-            right = useful(goals, &staying, &others, registry);
-            better = placed(goals, &right, &others, registry);
+            counted = useful(goals, &staying, &others, registry);
+            replaceable = placed(goals, &counted, &others, registry);
         }
-        moves.spare = staying.iter().copied().filter(|server| !right.contains(server)).collect();
-        leaving.extend(moves.spare.iter().take(better));
+        moves.spare = staying.iter().copied().filter(|server| !counted.contains(server)).collect();
+        leaving.extend(moves.spare.iter().take(replaceable));
         if !leaving.is_empty() {
             let is_accepted = |server: &&ServerId| {
-                let suits = || placed(goals, &right, &[**server], registry) > 0;
+                let suits = || placed(goals, &counted, &[**server], registry) > 0;
                 mode(server) == Some(ServerMode::Normal) && !is_drained(server) && (!only_matching || suits())
             };
             moves.welcome = unlisted.iter().filter(is_accepted).copied().collect();
@@ -219,7 +221,7 @@ pub(crate) fn is_shard_no_worse(
     let is_moved = |at: &u8| *at == index;
     let after: Vec<ServerId> =
         (1..=u8::MAX).zip(listed).map(|(at, server)| if is_moved(&at) { to } else { *server }).collect();
-    let together = |servers: &[ServerId]| {
+    let most_in_one_domain = |servers: &[ServerId]| {
         let of = candidates(servers, registry);
         let most = |is_same: fn(&Candidate<'_>, &Candidate<'_>) -> bool| {
             of.iter()
@@ -234,9 +236,9 @@ pub(crate) fn is_shard_no_worse(
         ]
     };
     let may_be_lost = usize::from(code.parity());
-    let is_spread = together(&after)
+    let is_spread = most_in_one_domain(&after)
         .into_iter()
-        .zip(together(listed))
+        .zip(most_in_one_domain(listed))
         .all(|(after, before)| after <= before.max(may_be_lost));
     let misplaced = |servers: &[ServerId]| ShardPlaces::of(goal, servers, registry).misplaced().count();
     is_spread && misplaced(&after) <= misplaced(listed)

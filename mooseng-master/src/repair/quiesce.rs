@@ -56,7 +56,7 @@ impl Quiescer {
         }
     }
 
-    /// Records that a copy of a held chunk is being fetched, for which a repeated attempt waits.
+    /// Records that a copy of a held chunk is being fetched. From the second attempt on, this extends the hold.
     pub(crate) fn await_fetch(&mut self, chunk: ChunkId, now: Duration) {
         if let Some(Need { due, held: Some(until), failed: 1.. }) = self.0.get_mut(&chunk) {
             *until = (now + HELD_AFTER_FETCH).min(*due + HELD_WHILE_FETCHING_MAX).max(*until);
@@ -92,7 +92,8 @@ impl Quiescer {
     /// the latter.
     pub(crate) fn turn(&mut self, now: Duration) -> Vec<ChunkId> {
         for need in self.0.values_mut() {
-            if need.held.take_if(|until| *until <= now).is_some() {
+            if need.held.is_some_and(|until| until <= now) {
+                need.held = None;
                 need.due = now + PAUSE * 2u32.pow(need.failed.min(DOUBLINGS_MAX));
                 need.failed += 1;
             }

@@ -56,6 +56,7 @@ impl Readability {
         let mut replicas: Vec<_> = row.layout.replicas(chunk).map(judge).collect();
         replicas.sort_unstable();
         let needed = row.layout.code().map_or(1, |code| usize::from(code.data()));
+        // A read takes the `needed` best replicas, so the worst of those decides.
         let own = replicas.get(needed - 1).copied().unwrap_or(Self::Lost);
         row.below.map_or(own, |below| own.max(Self::of(below.chunk, state, registry, ledger, now)))
     }

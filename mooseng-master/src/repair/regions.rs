@@ -58,6 +58,8 @@ impl Moves {
         };
         self.needed = listed.iter().copied().filter(|server| widens(&without(&[*server]), server)).collect();
         let staying = without(&self.leaving);
+        // A move for the sake of labels is dropped if the staying copies are in fewer than two regions, and no matching
+        // server would add one.
         if self.only_matching && !self.leaving.is_empty() && registry.span(rule, &staying) < 2 {
             let is_other = |server: &ServerId| !listed.contains(server) && widens(&staying, server);
             let others: Vec<ServerId> = in_service(registry).filter(is_other).collect();
@@ -112,6 +114,7 @@ impl ShardView {
     /// shards that way, the chunk is kept as full copies.
     fn limit_per_region(&mut self, rule: Protection<'_>, registry: &Registry) {
         let Some(code) = self.code.or(self.wanted) else { return };
+        // Counts how many of the servers can take one shard each within the limit per region.
         let room_on = |servers: &mut dyn Iterator<Item = ServerId>| {
             let mut room = ShardRoom::new(rule, code);
             servers.filter(|server| room.take(registry.region_of(*server))).count()
@@ -119,7 +122,9 @@ impl ShardView {
         let has_room = room_on(&mut in_service(registry)) >= usize::from(code.shards());
         if self.code.is_none() {
             // Shards need every region, so encoding waits for the end of an outage.
-            self.wanted.take_if(|_| !has_room || rule.state.degraded().is_some());
+            if !has_room || rule.state.degraded().is_some() {
+                self.wanted = None;
+            }
             return;
         }
         let listed: Vec<ServerId> = self.listed.iter().map(|(server, _)| *server).collect();
@@ -132,10 +137,13 @@ impl ShardView {
         let mut room = ShardRoom::new(rule, code);
         let staying =
             self.listed.iter().filter(|(server, state)| !is_lost(state) && !self.leaving.contains(server));
-        let excess: Vec<ServerId> = staying
-            .map(|(server, _)| *server)
-            .filter(|server| !room.take(registry.region_of(*server)))
-            .collect();
+        let mut excess = Vec::new();
+        for (server, _) in staying {
+            let fits = room.take(registry.region_of(*server));
+            if !fits {
+                excess.push(*server);
+            }
+        }
         self.leaving.extend(excess);
         let is_unwelcome =
             |server: &ServerId| !listed.contains(server) && !room.has(registry.region_of(*server));

@@ -48,6 +48,7 @@ impl Inspector<'_> {
         self.ledger.is_missing(chunk) && self.ledger.expectations.of(chunk).is_none()
     }
 
+    /// Returns the version and deadline that are expected of a server, if it has not reported that version yet.
     fn unmet(self, chunk: ChunkId, server: ServerId) -> Option<Expectation> {
         let expected =
             self.ledger.expectations.of(chunk)?.iter().find(|expectation| expectation.server == server)?;

@@ -10,7 +10,7 @@ fn is_good(state: CopyState) -> bool {
     matches!(state, CopyState::Good { .. })
 }
 
-/// A replica that repair has just made is verified, and its place was chosen.
+/// Whether an unlisted replica has reappeared. One that repair has just made, in a place that it chose, is verified.
 fn has_returned(state: CopyState) -> bool {
     is_good(state) && !state.is_verified()
 }

@@ -145,7 +145,8 @@ impl Inspector<'_> {
         }
     }
 
-    /// Has another surplus copy removed than the only one on its host. That would undo a move, which then begins again.
+    /// Picks another surplus copy if removing the first choice would leave all copies on one host. That removal would
+    /// undo a move, which would then begin again.
     fn keep_copy_on_other_host(self, goals: &[Goal], good: &[ServerId], view: &mut ChunkView) {
         let Some(surplus) = view.moves.first_to_remove(good) else { return };
         let rest: Vec<ServerId> = good.iter().copied().filter(|server| *server != surplus).collect();

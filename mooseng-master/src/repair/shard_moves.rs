@@ -62,6 +62,7 @@ struct Mover<'a> {
 }
 
 impl Mover<'_> {
+    /// Returns the shard that should move next and its possible targets, whose readiness is `worst` or better.
     fn next_move(&self, worst: Readiness) -> Option<(usize, Vec<ServerId>)> {
         self.places.next_move(|shard, id| self.readiness(shard, id) <= worst)
     }
@@ -81,7 +82,8 @@ impl Mover<'_> {
         needs_server.then_some(Obstacle::NoServer)
     }
 
-    /// Returns the transfer that helps a lost or leaving shard, if a strict goal keeps that from taking a substitute.
+    /// Returns the transfer that makes room for a lost or leaving shard, or that moves a leaving one itself. Only a
+    /// strict goal needs one, because it admits no substitute server.
     fn clearing(&self) -> Option<(ServerId, ServerId)> {
         if self.strict.is_empty() {
             None

@@ -64,9 +64,11 @@ impl<'a> ShardPlaces<'a> {
             (!targets.is_empty()).then_some((shard, targets))
         };
         let into_place = |shard: usize| move_to(shard, &|id| self.suits(shard, id, None));
+        // A shard that is in the way may go anywhere if it is misplaced, and otherwise only where it still counts.
         let aside = |shard: usize| {
             if misplaced.contains(&shard) { move_to(shard, &|_| true) } else { into_place(shard) }
         };
+        // Whether `other` occupies the server or the failure domain that `shard` needs.
         let is_in_the_way = |other: usize, shard: usize| {
             let fits = |id: ServerId| self.suits(shard, id, Some(other)) && may_take(shard, id);
             let holds_domain = self.goal.distinguish().is_some() && !misplaced.contains(&other);

@@ -63,9 +63,10 @@ pub(crate) struct ShardView {
 }
 
 impl ShardView {
-    /// Returns the version under which the new layout is built. Shards are never written. For copies that were
-    /// identical and quiescent at reservation, it directly follows the committed version. Shards of different codes do
-    /// not combine, so each code has its own version.
+    /// Returns the reserved version under which the new layout is built; `None` if there is none, or it has become
+    /// unusable. Shards are never written, so they cannot have changed since the reservation. Full copies were
+    /// identical and quiescent then only if the version directly follows the committed one. Shards of different codes
+    /// do not combine, so each code has its own version.
     pub(super) fn build(&self) -> Option<ChunkVersion> {
         let reserved = self.reserved?;
         let should_continue = match self.code {
@@ -137,7 +138,8 @@ impl ShardView {
         of_server.into_iter().map(|(server, (index, verified))| (index, (server, verified))).collect()
     }
 
-    /// Finds a server for a shard, reassigning an already matched shard if necessary (an augmenting path).
+    /// Finds a server for a shard, reassigning an already matched shard if necessary (an augmenting path). Returns
+    /// whether there is one.
     fn find_server(
         &self,
         index: u8,
@@ -147,17 +149,20 @@ impl ShardView {
     ) -> bool {
         let mut having: Vec<_> = self.unlisted(index, version).collect();
         having.sort_by_key(|(_, verified)| !verified);
-        having.into_iter().any(|(server, verified)| {
-            let is_free = tried.insert(server)
-                && of_server
-                    .get(&server)
-                    .copied()
-                    .is_none_or(|(other, _)| self.find_server(other, version, tried, of_server));
+        for (server, verified) in having {
+            if !tried.insert(server) {
+                continue;
+            }
+            let is_free = match of_server.get(&server) {
+                Some(&(other, _)) => self.find_server(other, version, tried, of_server),
+                None => true,
+            };
             if is_free {
                 of_server.insert(server, (index, verified));
+                return true;
             }
-            is_free
-        })
+        }
+        false
     }
 
     /// Returns the servers with a good unlisted replica of this index and version, and whether each is verified.
@@ -194,6 +199,7 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
     ];
     let is_so = conditions.into_iter().filter_map(|(condition, is_so)| is_so.then_some(condition));
     let tally = Tally::with(all, live, is_so);
+    // A shard counts as lost once its server has reached `patience`. A chunk with no shard to spare waits less.
     let (patience, soon) = if live <= needed {
         (Availability::Missed, Availability::Away)
     } else {
@@ -360,6 +366,7 @@ fn encode(view: &ShardView, code: Code) -> Option<Step> {
     Some(Step::Build(make(missing, version, view, code, Origin::Copies(copies))))
 }
 
+/// Returns the step that reserves a version for a change of layout, unless the versions are used up.
 fn begin(view: &ShardView) -> Option<Step> {
     (view.granted.raw() < u32::MAX - 1).then_some(Step::BeginReconcile { granted: view.granted })
 }

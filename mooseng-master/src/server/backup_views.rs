@@ -90,7 +90,7 @@ impl Server {
                 self.send(token, &reply_frame(header, Err(&error)));
             }
         }
-        let has_ended = |_: &_, view: &mut (_, Duration)| now.mono > view.1 + IDLE_MAX;
+        let has_ended = |_: &_, (_, used): &mut (_, Duration)| now.mono > *used + IDLE_MAX;
         let ended: Vec<_> = self.backup_views.views.lock().extract_if(.., has_ended).collect();
         if !ended.is_empty() {
             // The last user of a replaced store closes it, which blocks.
@@ -98,6 +98,7 @@ impl Server {
         }
     }
 
+    /// Opens the view for a first page and reads that page, or queues the request again if it must still wait.
     fn open_view(&mut self, now: Now, request: PageRequest, awaited: Awaited) -> Result<(), CallError> {
         let cell = request.cell;
         let state = self.core.service.backup_source(&self.core.groups, cell, now.mono)?;
@@ -129,7 +130,7 @@ impl Server {
         let mut views = self.backup_views.views.lock();
         // A repeated request keeps the view, because the reply to either may be the one that arrives.
         views.entry((request.body.id.clone(), cell)).or_insert((Arc::new(pages), now.mono));
-        if let Some(idlest) = views.iter().min_by_key(|(_, view)| view.1).map(|(key, _)| key.clone())
+        if let Some(idlest) = views.iter().min_by_key(|(_, (_, used))| *used).map(|(key, _)| key.clone())
             && views.len() > VIEWS_MAX
         {
             views.remove(&idlest);
@@ -143,6 +144,7 @@ impl Server {
         now: Now,
         PageRequest { token, header, cell, body }: PageRequest,
     ) -> Result<(), CallError> {
+        // Each thread that reads a page holds one reference.
         if Arc::strong_count(&self.backup_views.views) > REQUESTS_MAX {
             return Err(busy());
         }
@@ -158,7 +160,8 @@ impl Server {
         })?;
         let read = move || {
             let reply = pages.read(&body).map_err(|error| rejected(&format!("{error:#}")));
-            if !reply.as_ref().is_ok_and(|reply| !reply.next.is_empty()) {
+            let has_next_page = reply.as_ref().is_ok_and(|reply| !reply.next.is_empty());
+            if !has_next_page {
                 views.lock().remove(&key);
             }
             inbox.answer(token, header, reply.map(|reply| reply.encode_to_vec()));

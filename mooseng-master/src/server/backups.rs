@@ -97,6 +97,7 @@ impl Server {
             let request = decode(body).map(|body| PageRequest { token, header, cell, body });
             request.and_then(|request| self.export_page(now, request)).map(|()| None)
         };
+        // `Ok(None)` stands for a page, whose reply follows later.
         if let Some(reply) = reply.transpose() {
             self.send(token, &reply_frame(header, reply.as_deref()));
         }
@@ -132,18 +133,18 @@ impl Server {
             self.backups.schedule = Schedule::default();
             self.core.service.cluster.backup = None;
         }
-        let Ok(at) = self.backup_situation(now) else { return };
-        self.backups.take_outcome(at.now);
-        if let Some(task) = self.backups.schedule.begin(&at) {
-            self.begin_backup_task(now, task, &at);
+        let Ok(situation) = self.backup_situation(now) else { return };
+        self.backups.take_outcome(situation.now);
+        if let Some(task) = self.backups.schedule.begin(&situation) {
+            self.begin_backup_task(now, task, &situation);
         }
         self.core.service.cluster.backup =
-            self.backups.schedule.summary(&at).map(|summary| pb::BackupSummary {
+            self.backups.schedule.summary(&situation).map(|summary| pb::BackupSummary {
                 newest_ns: summary.newest.map(|newest| newest.created.raw()),
                 copies: summary.newest.map_or(0, |newest| newest.copies as u32),
-                interval_s: if at.policy.is_scheduled { at.policy.interval.as_secs() } else { 0 },
+                interval_s: if situation.policy.is_scheduled { situation.policy.interval.as_secs() } else { 0 },
                 running: summary.is_running,
-                suspended: at.is_suspended,
+                suspended: situation.is_suspended,
                 problem: summary.problem,
             });
     }
@@ -169,7 +170,7 @@ impl Server {
         })
     }
 
-    fn begin_backup_task(&mut self, now: Now, task: Task, at: &Situation) {
+    fn begin_backup_task(&mut self, now: Now, task: Task, situation: &Situation) {
         let servers = self.core.service.cluster.registry.iter().map(|(_, server)| ServerInfo {
             address: server.address.clone(),
             region: server.place.region.clone(),
@@ -181,8 +182,8 @@ impl Server {
         let root = self.core.groups.root();
         let members = root.members().members.iter().map(|member| member.address.clone());
         let job = Job {
-            policy: at.policy,
-            now: at.wall,
+            policy: situation.policy,
+            now: situation.wall,
             key: self.backups.key.clone(),
             masters: root.leader_address().into_iter().chain(members).collect(),
             servers: servers.collect(),

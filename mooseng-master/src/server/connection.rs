@@ -51,7 +51,9 @@ pub(super) struct Connection {
     offering: bool,
     /// Whether its refusal has been counted with a reason.
     denied: bool,
+    /// Whether it is to be closed once its output has been sent.
     ending: bool,
+    /// Whether it is cut at once, because the peer misbehaved.
     broken: bool,
 }
 
@@ -141,7 +143,8 @@ impl Connection {
 
     /// Counts the connection as denied for `reason`, at most once.
     pub(super) fn deny(&mut self, rejections: &RejectionCounters, reason: &str, why: &dyn Display) {
-        if !std::mem::replace(&mut self.denied, true) {
+        if !self.denied {
+            self.denied = true;
             rejections.denied(reason, &self.peer, why);
         }
     }

@@ -40,8 +40,8 @@ pub(super) struct Connections {
     admins: usize,
     /// The clients' connections that carry a session, by cell.
     sessions: BTreeSet<(u32, Token)>,
-    /// Their other connections, by a time not after their last use. It is corrected when a connection comes first, so a
-    /// request costs no update.
+    /// The clients' other connections, each under a time at or before its last use. That time is corrected only when
+    /// the connection reaches the front, so a request costs no update.
     evictable: BTreeSet<(Duration, Token)>,
     ready: Ready,
     next: usize,
@@ -149,7 +149,7 @@ impl Connections {
     /// Returns the idle connection that must be closed to admit another of this role.
     pub(super) fn evict_for(&mut self, role: Role, now: Duration) -> Option<Token> {
         let is_full = role == Role::Client && self.clients >= self.capacity.clients;
-        is_full.then(|| self.take_least_recent(now, IDLE_MIN))?
+        if is_full { self.take_least_recent(now, IDLE_MIN) } else { None }
     }
 
     /// Returns some of the connections that have been idle for too long. They must be closed.
@@ -164,10 +164,12 @@ impl Connections {
             let (listed_at, token) = self.evictable.pop_first()?;
             let Some(connection) = self.open.get_mut(&token) else { continue };
             let used_at = connection.idle_since().unwrap_or(now);
-            connection.listed_at = (used_at > listed_at).then_some(used_at);
-            if connection.listed_at.is_none() {
+            if used_at <= listed_at {
+                connection.listed_at = None;
                 return Some(token);
             }
+            // It has been used since it was listed, so it moves back in the order.
+            connection.listed_at = Some(used_at);
             self.evictable.insert((used_at, token));
         }
         None
@@ -176,8 +178,9 @@ impl Connections {
     /// Queues a connection to be read, unless it is queued already.
     pub(super) fn enqueue(&mut self, token: Token) {
         if let Some(connection) = self.open.get_mut(&token)
-            && !std::mem::replace(&mut connection.is_queued, true)
+            && !connection.is_queued
         {
+            connection.is_queued = true;
             let role = connection.principal().map(|principal| principal.role);
             self.ready.push(Lane::of(role, connection.pushed_cell().is_some()), connection.client(), token);
         }
@@ -228,7 +231,7 @@ impl Connections {
         self.open.get(&token).is_some_and(|connection| connection.principal().is_none())
     }
 
-    /// Returns the open connection with this token.
+    /// Returns the open connection with this token, and notes it for the next flush.
     pub(super) fn get(&mut self, token: Token) -> Option<&mut Connection> {
         let connection = self.open.get_mut(&token)?;
         if self.touched.last() != Some(&token) {
@@ -273,7 +276,9 @@ impl Connections {
         self.touched.dedup();
         for token in self.touched.drain(..) {
             let waiting = self.open.get_mut(&token).filter(|connection| connection.wants_flush());
-            if waiting.is_some_and(|connection| !connection.flush(registry)) {
+            let Some(connection) = waiting else { continue };
+            let stays_open = connection.flush(registry);
+            if !stays_open {
                 done.push(token);
             }
         }

@@ -21,10 +21,10 @@ impl InFlight {
     pub(super) fn enter(&mut self, metrics: &RpcMetrics, header: Header, now: Duration) {
         let entered = metrics.enter(header.kind, now);
         // Two requests with one number are indistinguishable, and those beyond the limit are not tracked.
-        let unseen =
+        let untracked =
             if self.0.len() < WAITING_MAX { self.0.insert(header.request, entered) } else { Some(entered) };
-        if let Some(unseen) = unseen {
-            metrics.leave(unseen, Outcome::Lost, now);
+        if let Some(untracked) = untracked {
+            metrics.leave(untracked, Outcome::Lost, now);
         }
     }
 

@@ -84,6 +84,7 @@ pub(super) struct Link {
     next_attempt: Option<Dial>,
     /// When to dial, or to dial again, unless it is connected.
     try_again: Duration,
+    /// Whether a connection or an attempt has ended since the last call of `take_loss`.
     lost: bool,
     /// Whether the last attempt reached another master, which a quick retry would too.
     is_mistaken: bool,
@@ -119,7 +120,8 @@ impl Link {
             self.close_and_avoid(registry);
         }
         if self.lost {
-            self.try_again = now + if std::mem::take(&mut self.is_mistaken) { DIAL_MAX } else { RETRY };
+            self.try_again = now + if self.is_mistaken { DIAL_MAX } else { RETRY };
+            self.is_mistaken = false;
         }
         std::mem::take(&mut self.lost)
     }
@@ -157,7 +159,8 @@ impl Link {
     }
 
     fn log_unreachable(&mut self, why: &str) {
-        if !std::mem::replace(&mut self.logged_unreachable, true) {
+        if !self.logged_unreachable {
+            self.logged_unreachable = true;
             let address = &self.address;
             tracing::warn!(peer = %self.id, address, why, "a master cannot be reached; retrying");
         }
@@ -169,6 +172,7 @@ impl Link {
         let advanced = connection.advance(event, registry, &self.address, own, &mut welcome);
         if let Some(reply) = welcome {
             // After a renumbering, one master may have the former address of another.
+            // The number is 0 if the peer has not stated one.
             if ![0, self.id.number()].contains(&reply.master_number) {
                 self.log_unreachable(&format!("master {} has that address", reply.master_number));
                 self.is_mistaken = true;

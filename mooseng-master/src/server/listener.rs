@@ -42,7 +42,7 @@ impl Listener {
         self.socket.local_addr()
     }
 
-    /// Accepts a connection.
+    /// Accepts a connection. After a long wait, abandoned ones ahead of it are accepted and closed.
     pub(super) fn accept(&mut self, now: Duration) -> Option<(Socket, SocketAddr)> {
         let sheds = self.waiting_since.is_some_and(|since| now >= since + SHED_AFTER);
         let mut queued = std::iter::from_fn(|| self.next()).take(SHED_MAX);
@@ -72,7 +72,8 @@ impl Listener {
                 // The peer has already disconnected.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
-                    if !std::mem::replace(&mut self.failed, true) {
+                    if !self.failed {
+                        self.failed = true;
                         tracing::warn!(%error, "failed to accept a connection; retrying");
                     }
                     self.has_waiting = false;

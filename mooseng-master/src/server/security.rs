@@ -81,9 +81,10 @@ impl Security {
     /// Adopts the core's policy and CA if they have changed. The node keeps a newer policy from another master.
     pub(super) fn load(&mut self, core: &mut MasterCore) {
         let version = core.policy_version();
-        if std::mem::replace(&mut self.loaded, version) == version {
+        if self.loaded == version {
             return;
         }
+        self.loaded = version;
         let policy = core.recorded_policy(tls::now());
         let has_authority = policy.as_ref().is_some_and(|policy| !policy.authorities.is_empty());
         self.registrar.lifetime = core.certificate_lifetime();
@@ -121,9 +122,10 @@ impl Server {
         self.security.load(&mut self.core);
         let node = Arc::clone(self.security.node());
         let generation = node.generation();
-        if std::mem::replace(&mut self.security.swept, generation) == generation {
+        if self.security.swept == generation {
             return;
         }
+        self.security.swept = generation;
         self.heartbeat_thread.peers().sweep(&node, self.poll.registry());
         let refused = self.connections.no_longer_admitted(&node);
         if let Some((_, example)) = refused.first() {

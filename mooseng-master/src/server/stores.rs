@@ -59,6 +59,7 @@ impl Stores {
             }
             StoreEffect::Close { store, why, is_final } => {
                 self.mark(cell, &why)?;
+                // Scans that still read the store hold references to it.
                 for _ in (0..READER_WAITS_MAX).take_while(|_| Arc::strong_count(&store) > 1) {
                     self.clock.sleep(RETRY_EVERY);
                 }
@@ -80,7 +81,8 @@ impl Stores {
             if self.inbox.stopping() {
                 return Err(error);
             }
-            if !std::mem::replace(&mut is_logged, true) {
+            if !is_logged {
+                is_logged = true;
                 tracing::error!(%cell, %error, "failed to mark the store of a cell as out of service; retrying");
             }
             self.clock.sleep(RETRY_EVERY);

@@ -117,12 +117,13 @@ impl Stream {
         self.plaintext_after = Some(self.output.len());
     }
 
+    /// Switches to plaintext once the last encrypted byte has been written.
     fn switch_if_due(&mut self) -> io::Result<()> {
-        let due = self.plaintext_after.take_if(|left| *left == 0);
-        match due {
-            Some(_) => self.socket.continue_in_plaintext(),
-            None => Ok(()),
+        if self.plaintext_after != Some(0) {
+            return Ok(());
         }
+        self.plaintext_after = None;
+        self.socket.continue_in_plaintext()
     }
 
     /// Handles a poll event.
@@ -170,7 +171,8 @@ impl Stream {
     /// Returns the next complete frame from the input.
     pub(super) fn next_frame(&mut self, body_max: usize) -> Result<Option<Frame>, FrameError> {
         let frame = frame::decode_up_to(&mut self.input, body_max);
-        if self.input.is_empty() && std::mem::take(&mut self.input_has_grown) {
+        if self.input.is_empty() && self.input_has_grown {
+            self.input_has_grown = false;
             self.input = BytesMut::new();
         }
         frame
@@ -217,7 +219,8 @@ impl Stream {
             }
         }
         self.switch_if_due()?;
-        if self.output.is_empty() && std::mem::take(&mut self.output_has_grown) {
+        if self.output.is_empty() && self.output_has_grown {
+            self.output_has_grown = false;
             self.output = BytesMut::new();
         }
         let waits = !self.may_write;

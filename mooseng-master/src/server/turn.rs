@@ -15,7 +15,8 @@ use super::ready::Lane;
 use super::{EVENTS_MAX, LISTENER, Server, WAKER};
 use crate::core::{MasterCore, Now};
 
-/// The polls per turn. They fetch an event for every connection, so that none of a master waits behind those of clients.
+/// The polls per turn. They fetch an event for every connection, so that no master's event waits behind those of
+/// clients.
 const POLLS_MAX: usize = 64;
 /// How long one turn does background work. A request waits this long in each of its turns.
 const SPARE_SLICE: Duration = Duration::from_millis(1);

@@ -230,8 +230,8 @@ fn joining(group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
         role: "joining".into(),
         ..Default::default()
     };
-    let own = group.members().members.is_empty();
-    let own = own.then(|| status(group.config().id, &group.config().name, &group.config().address));
+    let is_joining = group.members().members.is_empty();
+    let own = is_joining.then(|| status(group.config().id, &group.config().name, &group.config().address));
     let joining =
         group.membership().pending_joins(now).filter(|request| group.members().get(request.id).is_none());
     own.into_iter()

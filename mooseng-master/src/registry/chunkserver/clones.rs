@@ -43,7 +43,7 @@ struct DuplicateServer {
 /// The processes that have claimed one server's identity.
 #[derive(Debug, Default)]
 pub(in crate::registry) struct Claims {
-    /// That of the process on the server's current connection, if it is known.
+    /// The instance of the process on the server's current connection, if it is known.
     instance: Option<u64>,
     rivals: Vec<DuplicateServer>,
 }
@@ -73,6 +73,7 @@ impl KnownServer {
             return Verdict::Granted;
         }
         let since = earlier.map_or(now, |rival| rival.since);
+        // Only a message from the original well after the first attempt proves that both processes run.
         let refused_at = (self.heard >= Some(since + BOTH_RUN_FOR)).then_some(now);
         rivals.drain(..rivals.len().saturating_sub(RIVALS_MAX - 1));
         rivals.push(DuplicateServer { claim, conn, since, refused_at });

@@ -105,6 +105,7 @@ impl Registry {
                 servers.push((id, server.address.clone()));
             }
         }
+        // A `nearest` of 0 means that all entries are equally good, which no longer holds with damaged copies added.
         let is_extended = servers.len() > listed;
         (servers, if is_extended && nearest == 0 { u32::try_from(listed).unwrap_or(0) } else { nearest })
     }

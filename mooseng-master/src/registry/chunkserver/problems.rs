@@ -70,6 +70,7 @@ impl KnownServer {
         for (known, disk) in self.probes.disks.iter_mut().zip(disks) {
             // A disk may hang on some files, and still complete its probes.
             let ms = disk.probe_ms.max(if disk.stalled { STALLED_MS } else { 0 });
+            // An idle disk is not probed and reports 0, so its last time is kept.
             let (ms, is_in_use) = if ms > 0 { (ms, true) } else { (known.ms, false) };
             let probe = DiskProbe { ms, is_in_use, skipped_containers: disk.skipped_containers, ..*known };
             *known = if disk.failed { DiskProbe::default() } else { probe };

@@ -38,6 +38,8 @@ impl Sessions {
             .copied()
             .filter(|orphan| state.is_shared() && state.path_table().is_displaced(*orphan))
             .collect();
+        // Removes the given inodes from `orphans`, and returns those that were there. The active sessions go first, so
+        // that only the files which none of them has open remain.
         let mut take = |open: &mut dyn Iterator<Item = InodeId>| -> Vec<InodeId> {
             if orphans.is_empty() { Vec::new() } else { open.filter(|inode| orphans.remove(inode)).collect() }
         };

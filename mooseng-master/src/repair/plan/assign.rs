@@ -42,6 +42,7 @@ impl Jobs {
         let (bytes, is_repair) = match build.origin {
             // Each server fetches only its share of the chunk.
             Origin::Copies(_) => (bytes / u64::from(build.code.data()), false),
+            // Index 0 is a full copy, so a build that includes it decodes the chunk and repairs no shard.
             Origin::Shards(_) => (bytes, !build.indexes.contains(&0)),
         };
         let task = Task::new(Work::Fetch, bytes, false);

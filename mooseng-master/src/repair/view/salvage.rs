@@ -35,9 +35,15 @@ impl Salvage {
 
     /// For a chunk with `data` data shards, of which those with the indexes `good` are undamaged.
     pub(crate) fn of_shards(damaged: &[Damaged<'_>], committed: ChunkVersion, good: &[u8], data: u8) -> Self {
+        // A damaged shard helps only if no other has its index. Index 0 is a full copy.
         let mut seen: BTreeSet<u8> = good.iter().copied().chain([0]).collect();
-        let adds = |(_, index, version, _): &&Damaged<'_>| *version == committed && seen.insert(*index);
-        let shards: Vec<_> = damaged.iter().filter(adds).copied().collect();
+        let mut shards = Vec::new();
+        for &shard in damaged {
+            let (_, index, version, _) = shard;
+            if version == committed && seen.insert(index) {
+                shards.push(shard);
+            }
+        }
         Self::of(&shards, usize::from(data).saturating_sub(good.len()))
     }
 

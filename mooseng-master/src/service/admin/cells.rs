@@ -77,6 +77,7 @@ fn create(
             return members::create(cluster, groups, now.mono, path, request);
         }
         Found::Free(path) => path,
+        // A junction without a primary is a shared directory.
         Found::Junction(junction) if junction.primary.is_none() => {
             return members::repeated(groups, now.mono, junction, request);
         }
@@ -85,7 +86,7 @@ fn create(
     if state.cell_map().cells.len() >= CELLS_MAX {
         return rejected(format!("the cluster has {CELLS_MAX} cells, which is the limit: remove one first"));
     }
-    // The configuration key `cells` starts groups that the map does not know.
+    // The configuration key `cells` starts groups that the map does not know, so the new id must follow theirs too.
     let after = groups.iter().map(Group::cell).max().unwrap_or(CellId::ROOT);
     let Some(id) = state.cell_map().next_id(after) else {
         return rejected("all cell numbers have been used, and none is used twice".into());
@@ -273,7 +274,8 @@ fn remove(groups: &Groups, now: Now, request: &pb::RemoveCellRequest) -> Result<
             "cell {number} has no leader, so it may have files: start its masters, or destroy it with --force"
         ));
     }
-    // A report may be outdated, so the removal of an active cell leaves the decision to the cell.
+    // A report may be outdated, so the removal of an active cell leaves the decision to the cell. Its root directory is
+    // not counted.
     let objects = report.map_or(0, |report| report.inodes.saturating_sub(1));
     if !request.force && objects > 0 && (request.dry_run || is_creating) {
         return rejected(format!(
