@@ -53,14 +53,17 @@ pub(crate) struct Succession {
     handles: Mutex<HashMap<u64, (Handle, Slot)>>,
     /// The errors that no file in use holds.
     errors: Mutex<Records>,
+    /// The masters' addresses as last recorded, and the log that holds them in the ledger.
     masters: Mutex<Option<(Vec<Arc<str>>, Log)>>,
     /// The changes that earlier processes had begun.
     in_doubt: BTreeSet<u64>,
     /// The handles of earlier processes, by the requests that opened them.
     opened_by: HashMap<u64, Handle>,
+    /// The files whose locks were used under earlier processes.
     locked: BTreeSet<InodeId>,
     /// The cells whose handles and locks are not restored yet.
     restoring: Mutex<BTreeSet<CellId>>,
+    /// Whether `restoring` is empty, so that a request need not lock it.
     is_restored: AtomicBool,
     restored: Condvar,
 }
@@ -203,7 +206,8 @@ impl Router {
     pub(super) fn record_masters(&self) {
         let clients = self.namespace.clients();
         let Some(client) = clients.first() else { return };
-        // The last is tried first, so that a master that is down does not prolong the pause.
+        // A successor tries the last address first. That is the leader's, so that a master that is down does not
+        // prolong the pause.
         let masters = [client.masters.watch().masters(), vec![client.masters.leader().0]].concat();
         let mut recorded = self.succession.masters.lock();
         let ledger = &self.succession.ledger;

@@ -20,7 +20,7 @@ pub(crate) const UPGRADE: &str = "system.mooseng.upgrade";
 pub(crate) const UPGRADED: &str = "ok ";
 /// Only the objects of a backup mount have it.
 pub(crate) const BACKUP: &str = "system.mooseng.backup";
-/// No value of those is longer, in bytes.
+/// The maximum length of the values of these attributes, in bytes.
 pub(crate) const VALUE_MAX: usize = 1024;
 /// Reading it, with `RECORDING.NEXT` appended, returns a `TracePage`.
 pub(crate) const TRACE: &str = "system.mooseng.trace.";
@@ -64,7 +64,8 @@ impl Status {
 }
 
 impl Router {
-    /// Returns the cell that a control request on this inode is limited to.
+    /// Returns the cell that a control request on this inode is limited to. `None` means that the inode is in the cell
+    /// of the mount's root, and that the request covers all cells.
     pub(crate) fn controlled_cell(&self, inode: InodeId) -> Option<CellId> {
         if inode.cell() == self.current_root().0.cell() { None } else { Some(inode.cell()) }
     }
@@ -77,7 +78,8 @@ impl Router {
         Status { received, in_progress: in_progress as u64, open_files, writes_pages_back }.encode()
     }
 
-    /// Syncs the cells of one junction, or all. A former primary may have lost data that no program has heard of.
+    /// Syncs all open cells of the junction that `cell` belongs to, or with `None` the whole mount. The junction's
+    /// other cells are included because a former primary may have lost data without reporting that to any program.
     pub(crate) fn sync(&self, cell: Option<CellId>) -> Result<()> {
         self.sync_only(cell)?;
         let Some(cell) = cell else { return Ok(()) };
@@ -88,7 +90,8 @@ impl Router {
             .try_for_each(|other| self.sync_only(Some(other)))
     }
 
-    /// Serves `sync(2)` and `syncfs(2)`. The former drops an error, so that is kept for `mooseng sync`.
+    /// Serves `sync(2)` and `syncfs(2)`. `sync(2)` cannot report an error, so the error is also kept for `mooseng
+    /// sync`.
     pub(crate) fn sync_file_system(&self) -> Result<()> {
         self.sync(None).inspect_err(|error| self.unreported.keep(Scope::Mount, error.clone()))
     }

@@ -33,25 +33,28 @@ impl FuseFs {
     }
 
     fn copy(&self, CopyRange { from, to, length, ids }: CopyRange) -> Result<u64> {
-        let source = self.files.get(from.0)?;
-        let target = self.files.get(to.0)?;
+        let (source_handle, source_offset) = from;
+        let (target_handle, target_offset) = to;
+        let source = self.files.get(source_handle)?;
+        let target = self.files.get(target_handle)?;
         let length = length.min(LENGTH_MAX);
-        if !source.is_in_snapshot() && suits_kernel(self.features, &source, from.1, length) {
+        if !source.is_in_snapshot() && suits_kernel(self.features, &source, source_offset, length) {
             return Err(FsError::NotSupported.into());
         }
-        // As for `fallocate`, the kernel does not say whether the caller may keep the bits.
-        self.posix.admit_write(ids, &target, Some(to.1), Some(Cause::UncheckedWrite))?;
-        let copied = self.client.copy_range((&source, from.1), (&target, to.1), length);
+        // As for `fallocate`, the kernel does not say whether the caller may keep the file's set-ID bits.
+        self.posix.admit_write(ids, &target, Some(target_offset), Some(Cause::UncheckedWrite))?;
+        let copied = self.client.copy_range((&source, source_offset), (&target, target_offset), length);
         if let Ok(copied @ 1..) = copied {
-            let end = to.1.saturating_add(copied);
-            let in_gap = self.kernel.state(target.inode()).take_bytes_in_gap(to.1);
+            let end = target_offset.saturating_add(copied);
+            let in_gap = self.kernel.state(target.inode()).take_bytes_in_gap(target_offset);
             self.coherence().drop_gap(target.inode(), in_gap);
             let mut state = self.kernel.state(target.inode());
             state.begin_write(end);
             state.length.end_write(end);
         }
         if copied.as_ref().ok() != Some(&length) {
-            // The kernel invalidates only the range that the reply reports.
+            // A short or failed copy may have changed later parts of the target too, but the kernel invalidates only
+            // the range that the reply reports.
             self.kernel.invalidate_attributes(target.inode());
             self.client.stale_pages.note(target.inode());
         }
@@ -62,7 +65,7 @@ impl FuseFs {
     }
 }
 
-/// Whether the kernel knows the source better than the client does.
+/// Whether the copy should be left to the kernel, whose cache may have more of the source than the client has.
 fn suits_kernel(features: Features, source: &OpenFile, offset: u64, length: u64) -> bool {
     let core = source.inode.lock();
     // A kernel that caches writes has sent only this range, and may know of data after it.

@@ -2,6 +2,8 @@
 //!
 //! The kernel reads about 4 KiB per request, so a page is fetched once and served in slices. Several entries may share
 //! a cookie and a slice may end between them, so the position in the page is remembered too.
+//!
+//! A *cookie* is the key by which the masters order a directory. `plus` means that the entries come with attributes.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -35,7 +37,8 @@ const FIRST_PAGE: u32 = 64;
 const WAITED_FOR: u32 = 256;
 /// The number of pages prefetched in sequence.
 const PAGES_AHEAD: usize = 8;
-/// The offset of `.snapshots` in a listing that the kernel searches. No other listing reaches it, so none is cached with it.
+/// The offset of the entry `.snapshots`, which is listed only while the kernel searches for its name to resolve a file
+/// handle. No ordinary listing reaches this offset, so the kernel caches none that contains the entry.
 const UNLISTED: u64 = i64::MAX as u64;
 
 /// An entry as reported to the kernel.
@@ -81,7 +84,9 @@ type FetchResult = Result<(FetchedPage, RequestStamp)>;
 struct Page {
     page: DirPage<Attributes>,
     plus: bool,
+    /// The attributes in the page are no older than this.
     requested_at: RequestStamp,
+    /// The names in the page are no older than this.
     listed: RequestStamp,
     /// For a page from a follower, until when the kernel may cache its entries.
     follower_until: Option<Duration>,
@@ -100,8 +105,9 @@ impl OpenDir {
 impl Page {
     /// Returns the index of the entry after `offset`; `None` if it is in another page.
     fn position(&self, offset: u64) -> Option<usize> {
-        let position = if self.place.0 == offset {
-            self.place.1
+        let (last_offset, next_index) = self.place;
+        let position = if last_offset == offset {
+            next_index
         } else if self.start == offset {
             0
         } else {
@@ -133,8 +139,8 @@ impl Page {
 }
 
 impl FuseFs {
-    /// Returns entries from `offset` on until `add` reports a full buffer or more would have to be fetched. `at` holds
-    /// the caller, the directory and its handle.
+    /// Passes the entries from `offset` on to `add`, until that returns `true` for a full buffer or more would have to
+    /// be fetched. `at` holds the caller, the directory and its handle.
     pub(crate) fn list(
         &self,
         at: (Ids, INodeNo, FileHandle),
@@ -142,12 +148,12 @@ impl FuseFs {
         plus: bool,
         mut add: impl FnMut(&Listed<'_>) -> bool,
     ) -> Result<()> {
-        let thread = at.0.thread;
-        let directory = self.id(at.1);
-        let handle = at.2;
-        if at.1 == INodeNo::ROOT {
+        let (ids, node, handle) = at;
+        let thread = ids.thread;
+        let directory = self.id(node);
+        if node == INodeNo::ROOT {
             // Anyone may open the mount's root.
-            self.posix.check_access(at.0, directory, READ)?;
+            self.posix.check_access(ids, directory, READ)?;
         }
         if offset == 0 {
             self.client.access_times.record_read(directory);
@@ -155,7 +161,7 @@ impl FuseFs {
         if let Some(snapshots) = self.unlisted.take(thread, directory, self.now())
             && offset == 0
         {
-            // The kernel stops at this entry.
+            // The kernel lists this directory only to find the name of its `.snapshots`, and stops at that entry.
             let attr = self.client.attrs.getattr_current(snapshots)?.0;
             let name = snapshot::DIRECTORY.as_bytes();
             add(&Listed { attr: plus.then_some(attr), ..dot(snapshots, UNLISTED, name, false) });
@@ -304,7 +310,7 @@ impl FuseFs {
                 // The name may have gone during the fetch, and the kernel must not keep it.
                 page.listed = listed;
             }
-            // Its attributes are older than the new page.
+            // The entry moves to the new page. Its attributes are older than that page, so it goes without them.
             last.attr = None;
             page.page.entries.insert(0, last);
             position = 0;

@@ -53,7 +53,8 @@ impl FuseFs {
     ) {
         self.kernel.state(attr.inode).begin_setattr_reply(thread, self.now());
         if change.size.is_some() {
-            // No raise precedes this reply: the kernel holds up write-back, so dropping a dirty page would never end.
+            // The kernel's length is not raised before this reply. That would drop a page, and the kernel holds up
+            // write-back during a truncation, so dropping a dirty page would never end.
             self.kernel.await_applied(attr.inode, ObjectState::truncation_waits_until);
             self.kernel.state(attr.inode).note_truncation(attr.size);
         } else {
@@ -141,7 +142,9 @@ impl FuseFs {
     /// Replies to a lookup that has found a junction. Returns `false` for any other result.
     fn cross(&self, found: &Result<(Attributes, Duration)>, call: &Call<'_, ReplyEntry>) -> bool {
         let root = found.as_ref().ok().and_then(|(attr, _)| self.junctions.cross(attr).transpose());
-        root.map(|root| call.finish(root, |reply, attr| reply_cell_root(reply, &attr))).is_some()
+        let Some(root) = root else { return false };
+        call.finish(root, |reply, attr| reply_cell_root(reply, &attr));
+        true
     }
 
     /// Replies to a request for attributes.
@@ -193,7 +196,8 @@ impl FuseFs {
             && caller::is_umount(thread)
         {
             let result = interrupt::within(UMOUNT_PATIENCE, || self.await_stat(inode, thread));
-            // The system call itself asks only on its way to a mount further down, and must not fail.
+            // A request from within `umount(2)` itself is only a step on the path to a mount further down. It must not
+            // fail, so it goes on to wait without a limit.
             if result.is_ok() || caller::is_outside_unmount(thread) {
                 return result;
             }
@@ -249,8 +253,9 @@ impl FuseFs {
         }
     }
 
-    /// Whether the request must have come through such a dentry. `stat` and `fstat` send the same request, but the kernel
-    /// retries only the former after `ESTALE`. Only a closed file is certain to have no descriptor.
+    /// Whether the request must have come through a cached name of a file that has lost its last link. `stat` and
+    /// `fstat` send the same request, but the kernel retries only the former after `ESTALE`. Only a closed file is
+    /// certain to have no descriptor, and so to rule out `fstat`.
     fn has_used_stale_name(&self, attr: &Attributes) -> bool {
         self.cache_policy().may_have_stale_name(attr)
             && attr.kind == FileKind::File
@@ -267,7 +272,7 @@ impl FuseFs {
         Err(FsError::Stale.into())
     }
 
-    /// Records that the kernel may take an open file for longer than these attributes say, if so, and returns whether it may.
+    /// Records a file's size. Returns whether the file is open and the kernel may have cached a greater length.
     fn note_shrinking(&self, attr: &Attributes) -> bool {
         if attr.kind != FileKind::File || self.features.writes_back {
             return false;
@@ -338,5 +343,6 @@ fn keeps_rights(kernel: &Kernel, attr: &Attributes, uid: Option<u32>) -> bool {
     let state = kernel.state(attr.inode);
     let Some(former) = state.sent.former_access(attr) else { return false };
     let is_owner = uid == Some(former.uid) && uid == Some(attr.uid);
+    // The mask selects the set-ID bits, the sticky bit and the permissions of the owner.
     is_owner && (former.mode ^ attr.mode) & 0o7700 == 0 && state.length.old_end(attr.size).is_some()
 }

@@ -53,6 +53,8 @@ impl FuseFs {
         call: &Call<'_, ReplyEntry>,
     ) {
         let found = if is_parent { self.parent(node) } else { self.object(node) };
+        // A step from the inodes of snapshots to an ordinary parent means that `node` is a `.snapshots` directory. The
+        // kernel searches the parent's listing for its name next, and an ordinary listing omits that name.
         if let Ok(parent) = &found
             && snapshot::is_in_range(self.id(node))
             && !snapshot::is_in_range(parent.inode)

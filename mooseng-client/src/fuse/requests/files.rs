@@ -76,6 +76,8 @@ impl Write {
 }
 
 impl FuseFs {
+    /// Opens a file. The first attempt fails with `ESTALE` if the file has lost its last name, so that the kernel looks
+    /// the name up again. The kernel's retry accepts such a file.
     fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
         if let Some(path) = self.stale_retries.again(thread, self.id(ino), self.now()) {
             // The kernel does not retry again once it has found an object.
@@ -268,8 +270,8 @@ impl FuseFs {
         interrupt::masked(|| self.sync_file(file, only_data))
     }
 
-    /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle does, because only the masters
-    /// know the end of the file.
+    /// Registers a new handle, and returns `FOPEN_DIRECT_IO` if it must bypass the page cache. An appending handle
+    /// does, because only the masters know the end of the file. `existing` is `None` for a newly created file.
     fn cache_flags(&self, inode: InodeId, existing: Option<&Attributes>, flags: OpenFlags) -> FopenFlags {
         if self.features.writes_back {
             let is_checked =
@@ -287,7 +289,8 @@ impl FuseFs {
         let appends_directly = match flags.acc_mode() {
             OpenAccMode::O_RDONLY => false,
             OpenAccMode::O_WRONLY => true,
-            // The cache endangers only other mounts' records, and an older kernel maps no other handle.
+            // A cached append endangers only the records of other mounts, which an exclusive mount need not expect.
+            // There an older kernel keeps the cache, because it cannot map a handle that bypasses it.
             OpenAccMode::O_RDWR => self.features.direct_maps || !self.client.config().exclusive,
         };
         if bypasses || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
@@ -410,6 +413,8 @@ impl FuseFs {
     }
 }
 
+/// Records whether a handle bypasses the page cache. If it does although the program has not asked for `O_DIRECT`, the
+/// client caches its reads instead.
 fn set_bypass(file: &OpenFile, bypasses: bool, flags: OpenFlags) {
     file.bypasses_pages.store(bypasses, Ordering::Relaxed);
     file.lacks_cache.store(bypasses && flags.0 & libc::O_DIRECT == 0, Ordering::Relaxed);

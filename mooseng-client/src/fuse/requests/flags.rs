@@ -52,7 +52,8 @@ impl Form {
             flags = flags.with(flag, rest & bit != 0);
             rest &= !bit;
         }
-        // The third word counts extents, and is ignored.
+        // Words 1, 3 and 4 of `struct fsxattr` are the extent size hint, the project id and the copy-on-write extent
+        // size hint. Word 2 counts extents, and is ignored.
         let has_settings =
             self == Self::Fsxattr && [1, 3, 4].iter().any(|at| words.get(*at) != Some(&[0; 4]));
         if rest == 0 && !has_settings { Ok(flags) } else { Err(Errno::EOPNOTSUPP) }
@@ -83,7 +84,8 @@ impl FuseFs {
         }
     }
 
-    /// Sets the time of the writes that the kernel has cached, unless a flag was set since.
+    /// Sets the time of the writes that the kernel has cached. If the file has become immutable or append-only since,
+    /// this only returns its attributes.
     pub(crate) fn write_back_time(&self, inode: InodeId, change: SetAttr) -> Result<Attributes> {
         match self.posix.known_flags(inode).has(InodeFlags::RESTRICTIONS) {
             true => self.client.attrs.fetch_attr(inode),

@@ -6,35 +6,52 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// The calls in progress by request id, each with its thread and whether the kernel has interrupted it.
+/// The lock calls in progress that only a fatal signal may end.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Killable(Arc<Mutex<BTreeMap<u64, (u32, bool)>>>);
+pub(crate) struct Killable {
+    /// The key is the id of the kernel's request.
+    calls: Arc<Mutex<BTreeMap<u64, LockCall>>>,
+}
 
-/// Removes a call when it is dropped.
-pub(crate) struct Watch(Killable, u64);
+#[derive(Debug)]
+struct LockCall {
+    /// The thread that waits for the reply.
+    thread: u32,
+    /// Whether the kernel has sent an interrupt, which it does once, for a signal of any kind.
+    is_interrupted: bool,
+}
+
+/// Keeps a call in its `Killable` until this guard is dropped.
+pub(crate) struct Watch {
+    killable: Killable,
+    id: u64,
+}
 
 impl Killable {
+    /// Records that `thread` waits for the request `id`.
     pub(crate) fn watch(&self, id: u64, thread: u32) -> Watch {
-        self.0.lock().insert(id, (thread, false));
-        Watch(self.clone(), id)
+        self.calls.lock().insert(id, LockCall { thread, is_interrupted: false });
+        Watch { killable: self.clone(), id }
     }
 
     /// Records the kernel's interrupt. Returns `false` if there is no such call.
     pub(crate) fn interrupt(&self, id: u64) -> bool {
-        self.0.lock().get_mut(&id).map(|(_, is_interrupted)| *is_interrupted = true).is_some()
+        let mut calls = self.calls.lock();
+        let Some(call) = calls.get_mut(&id) else { return false };
+        call.is_interrupted = true;
+        true
     }
 
     /// Returns the id and the thread of each interrupted call.
     pub(crate) fn interrupted(&self) -> Vec<(u64, u32)> {
-        let calls = self.0.lock();
-        let interrupted = calls.iter().filter(|(_, (_, is_interrupted))| *is_interrupted);
-        interrupted.map(|(id, (thread, _))| (*id, *thread)).collect()
+        let calls = self.calls.lock();
+        calls.iter().filter(|(_, call)| call.is_interrupted).map(|(id, call)| (*id, call.thread)).collect()
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.0.0.lock().remove(&self.1);
+        self.killable.calls.lock().remove(&self.id);
     }
 }
 

@@ -64,8 +64,9 @@ struct LockHandle {
     is_flushed: bool,
     /// Only the handle's `RELEASE` shows that it was closed.
     closes_silently: bool,
-    /// The number of the last call or close.
+    /// The number of the last call or close. It shows whether one has come in while `/proc` was being checked.
     call: u64,
+    /// This entry's records in the ledger, from which a successor process restores it.
     records: Records,
 }
 
@@ -164,7 +165,7 @@ impl LockUsers {
 
     /// Whether the `RELEASE` of a handle with locks may be on its way. With `wanted`, only conflicting locks count.
     fn may_be_closed(&self, inode: InodeId, wanted: Option<Lock>) -> bool {
-        // A local call has checked them already.
+        // `wanted` comes from a local lock call, which has checked the descriptors already.
         if wanted.is_none() {
             self.check_descriptors(inode, None);
         }
@@ -203,10 +204,12 @@ impl LockUsers {
                 uses.iter().any(|lock_use| (lock_use.owner, lock_use.handle) == (owner, handle))
             })
         };
+        // Any close of the file ends a process's POSIX locks. If a handle of the file gets no `FLUSH`, only `/proc`
+        // shows its close, so the process's descriptors are looked up at its first call through this handle.
         let is_watched =
             owner.kind == LockKind::Posix && file.inode.has_skipped_flush.load(Ordering::Relaxed);
-        let is_wanted = is_watched && !is_known(&self.files.lock());
-        let descriptor = if is_wanted { Descriptor::of_call(request.pid, request.thread) } else { None };
+        let needs_descriptor = is_watched && !is_known(&self.files.lock());
+        let descriptor = if needs_descriptor { Descriptor::of_call(request.pid, request.thread) } else { None };
         let siblings = match descriptor.as_ref() {
             Some(descriptor) => descriptor.read_only_siblings(request.thread),
             None => Vec::new(),
@@ -251,6 +254,7 @@ impl LockUsers {
         Unlocking(Some(receiver))
     }
 
+    /// Releases an owner's locks on a file because it has closed a descriptor, and then calls `done`.
     fn close(&self, files: &mut Files, inode: InodeId, owner: LockOwner, done: Done) {
         // Another thread of the process may be about to get a lock, which the next close must release.
         if self.service.inspect(|locks| locks.may_hold_later(inode, owner)) {

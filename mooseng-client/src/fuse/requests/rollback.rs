@@ -24,7 +24,8 @@ use crate::{Client, ClientError, OpenFile, Result};
 struct WriterHistory {
     /// Whether an open or a write has shown `O_DIRECT`.
     is_direct: bool,
-    /// The count of other mounts' changes when the kernel last had the file's true length.
+    /// The count of other mounts' changes when the kernel last had the file's true length. `None` if the kernel is not
+    /// known to have had it since the open.
     foreign_changes: Option<u64>,
 }
 
@@ -156,6 +157,8 @@ impl RollbackGuard<'_> {
         Ok(attr)
     }
 
+    /// Decides how to serve a truncation, or refuses it as a rollback. The thread's kernel stack decides if it is
+    /// readable. Otherwise the first truncation after a failed write counts as a rollback.
     fn classify(&self, handle: FileHandle, file: &OpenFile, length: u64, thread: u32) -> Result<Truncation> {
         let has_failed = self.failed_writes.take(handle);
         if self.features.writes_back {
@@ -192,6 +195,7 @@ impl RollbackGuard<'_> {
         }
     }
 
+    /// Has the kernel's length raised in the background, and returns the error that refuses the truncation.
     fn refuse_until_raised(&self, handle: FileHandle) -> ClientError {
         // This thread must not raise the length: the kernel holds up write-back until the reply.
         self.followers.add_now(handle);

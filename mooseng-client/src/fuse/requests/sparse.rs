@@ -31,7 +31,7 @@ pub(crate) struct PageWriters(Mutex<HashMap<InodeId, Writers>>);
 #[derive(Debug)]
 struct Writers {
     handles: usize,
-    /// That of the first handle.
+    /// The caching that the first of the handles has asked for.
     caching: Caching,
 }
 
@@ -143,6 +143,7 @@ impl SparseFiles<'_> {
             _ => return Err(FsError::NotSupported.into()),
         };
         let file = self.files.get(handle)?;
+        // The call extends the file to at least `end`, so 0 stands for no extension.
         let end = if keep_size { 0 } else { offset.saturating_add(length) };
         let in_gap = self.kernel.state(file.inode()).take_bytes_in_gap(end);
         if !keep_size {
@@ -186,6 +187,8 @@ impl SparseFiles<'_> {
         }
     }
 
+    /// Finds a hole that no dirty page of the kernel fills. Each candidate is checked by a search for data at its
+    /// start, which has the kernel write back its pages there.
     fn seek_hole_in_pages(&self, file: &OpenFile, offset: u64) -> Result<Option<u64>> {
         for _ in 0..FALSE_HOLES_MAX {
             let hole = self.client.seek_hole(file, offset)?;

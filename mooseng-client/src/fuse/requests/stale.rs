@@ -22,11 +22,13 @@ const PASSES_AFTER_FILE: u8 = 2 * FILE_LOOKUPS_MAX;
 
 #[derive(Debug, Clone, Copy)]
 struct Retry {
+    /// When the thread received `ESTALE`, or last found a file. The record expires `TRIES_FOR` later.
     at: Duration,
     /// The result of the last lookup. The kernel caches it only for the call that looked it up.
     found: Option<Attributes>,
     /// The lookups that have found anything but a directory, up to the maximum.
     file_lookups: u8,
+    /// How many more requests of the retry are exempt from the rate limits.
     passes_left: u8,
     /// The directory of the last lookup.
     directory: Option<InodeId>,
@@ -92,7 +94,8 @@ impl StaleRetries {
         }
     }
 
-    /// Whether the thread's request may pass a rate limit, which it then counts. A wait would outlast the retry.
+    /// Spends one of the retry's exemptions from the rate limits, and returns whether it had one. A wait for a limit
+    /// would outlast the record of the retry.
     pub(crate) fn take_pass(&self, thread: u32, now: Duration) -> bool {
         let mut threads = self.0.lock();
         let Some(retry) = threads.get_mut(&thread) else { return false };
@@ -126,7 +129,8 @@ impl StaleRetries {
         threads.values().any(|retry| retry.found.is_some_and(|found| found.inode == inode))
     }
 
-    /// Ends tracking: the thread found no such name, so it will not retry.
+    /// Ends tracking, because the thread will not retry any more. The record of thread 0 stays until it expires, since
+    /// all callers outside the mount's pid namespace share it.
     pub(crate) fn end(&self, thread: u32) {
         if thread != 0 {
             self.0.lock().remove(&thread);

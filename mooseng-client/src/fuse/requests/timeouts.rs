@@ -84,7 +84,8 @@ impl CachePolicy<'_> {
         if !self.features.kernel_leases || self.may_have_stale_name(attr) {
             return KernelLease::default();
         }
-        // With a cached name, a thread's later call would pass for its retry.
+        // A retry accepts this object even without links. If the kernel cached the name, the thread's later calls would
+        // reach the object without a lookup, and be mistaken for that retry.
         if name.is_some() && self.stale_retries.accepts(attr.inode, self.client.clock.monotonic()) {
             return self.client.meta_cache.kernel_lease(attr, None);
         }
@@ -114,6 +115,7 @@ impl CachePolicy<'_> {
         let Some(attr) = cache.attributes(directory, now).map(|cached| cached.attr) else { return false };
         let acl = cache.acl(directory, AclKind::Access, now).map(|acl| Acl::clone(&acl).with_mode(attr.mode));
         let anonymous = Actor::One(Accessor { uid: export.anon_uid, groups: &[export.anon_gid] });
+        // If the directory has an ACL that is not cached, the permission is unknown.
         acl.is_some() == attr.flags().has(InodeFlags::ACCESS_ACL)
             && anonymous.permits(&attr, acl.as_ref(), SEARCH)
     }

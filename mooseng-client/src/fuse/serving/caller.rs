@@ -29,7 +29,8 @@ pub(crate) fn thread_with_id(id: u32) -> u32 {
     if *IS_FOREIGN { 0 } else { id }
 }
 
-/// `NSpid` lists a process's numbers from the namespace of `/proc` down to its own.
+/// Whether `/proc` belongs to an outer pid namespace. `NSpid` lists a process's numbers from the namespace of `/proc`
+/// down to its own, so it then has several.
 fn is_from_outer_namespace(status: &str) -> bool {
     field(status, "NSpid:").is_some_and(|numbers| numbers.split_whitespace().count() > 1)
 }
@@ -45,7 +46,8 @@ pub(crate) fn is_killed(thread: u32) -> bool {
     is_exiting && flags(thread).is_some_and(|flags| flags & EXITING_BY_SIGNAL == EXITING_BY_SIGNAL)
 }
 
-/// The kernel turns a fatal signal into `SIGKILL` only if it dumps no core and no other signal is pending.
+/// Whether a pending signal will end the thread. Looking for `SIGKILL` is not enough: the kernel turns a fatal signal
+/// into `SIGKILL` only if it dumps no core and no other signal is pending.
 fn has_fatal_signal(status: &str) -> bool {
     let of = |name| mask(status, name).unwrap_or(0);
     let survived = of("SigBlk:") | of("SigIgn:") | of("SigCgt:") | IGNORED_BY_DEFAULT | STOPPING;
@@ -101,6 +103,7 @@ pub(crate) fn is_rolling_back(thread: u32) -> Option<bool> {
     is_write_stack(&read(thread, "stack"))
 }
 
+/// Whether a kernel stack shows a direct write. Returns `None` if it shows neither that nor a change of attributes.
 fn is_write_stack(stack: &str) -> Option<bool> {
     let is_writing = stack.contains("fuse_direct_IO");
     (is_writing || stack.contains("fuse_setattr")).then_some(is_writing)

@@ -42,15 +42,16 @@ impl Router {
             }
             Kind::Query | Kind::Change if self.repeats_stale_call(request.thread) => Cost::Nothing,
             Kind::Query | Kind::Change => Cost::Requests,
-            // A sync pays for the write-back that has preceded it.
+            // Write-back is charged without waiting, so a sync waits until that debt is paid.
             Kind::Sync => Cost::WriteAndRequests(0),
-            // A close releases locks, and a killed process waits for it.
+            // A close must not wait, because it releases locks, and a killed process waits for it.
             _ => Cost::Nothing,
         }
     }
 
-    /// Whether the kernel is repeating a call that has met a replaced file. It does so only once, and would report
-    /// `ESTALE` if the file were replaced again during a wait.
+    /// Whether the kernel is repeating a call that has met a replaced file. If so, this spends one of the retry's
+    /// exemptions from the limits. The kernel repeats a call only once, and would report `ESTALE` if the file were
+    /// replaced again during a wait.
     fn repeats_stale_call(&self, thread: u32) -> bool {
         if !self.throttle().is_limited() {
             return false;
@@ -108,6 +109,8 @@ impl Router {
         }
     }
 
+    /// Decides whether a request that is held by a limit goes on waiting, or passes because something else depends on
+    /// it.
     fn patience<R: Reply>(&self, request: &Request, call: &Call<'_, R>) -> Result<AfterWait> {
         call.note_throttled();
         if self.calls.phase() != Phase::Serving || self.succession.gate.is_closed() {

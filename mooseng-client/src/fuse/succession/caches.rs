@@ -29,6 +29,7 @@ pub(crate) struct Renewed(BTreeMap<InodeId, Renewal>);
 
 #[derive(Debug)]
 struct Renewal {
+    /// What is added to the file's generation.
     by: u16,
     /// This process has sent the kernel the new generation.
     is_sent: AtomicBool,
@@ -80,7 +81,9 @@ impl FuseFs {
     }
 }
 
-/// Invalidates the attributes among `entries` at once, and starts on the names and on the pages of open files.
+/// Invalidates the attributes among `entries` at once, and starts on the names and on the pages of open files. An entry
+/// is an inode number with a name in that directory, with `.` for its listing, or with an empty name for the object
+/// alone.
 pub(crate) fn invalidate_inherited(
     device: BorrowedFd<'_>,
     root: Root,
@@ -97,6 +100,7 @@ pub(crate) fn invalidate_inherited(
         kernel.invalidate_own_change(*object);
     }
     let threads = Threads::default();
+    // Nothing is sent on this channel. Each thread drops its sender after its first pass, which ends the wait below.
     let (working, ended) = sync_channel::<()>(0);
     let for_pages = Arc::clone(&kernel);
     let on_pages = working.clone();

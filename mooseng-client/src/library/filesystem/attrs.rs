@@ -63,6 +63,7 @@ impl FileSystem {
 
     /// Sets the owner, the group or both, like `chown(2)`.
     pub fn set_owner(&self, target: impl Into<Target>, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
+        // As in `chown(2)`, the id -1 leaves the owner or the group unchanged.
         let [uid, gid] = [uid, gid].map(|id| id.filter(|id| *id != u32::MAX));
         set_attr(self, "set_owner", target.into(), SetAttr { uid, gid, ..SetAttr::default() })
     }

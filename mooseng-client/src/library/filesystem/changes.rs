@@ -2,7 +2,7 @@
 //!
 //! Changes exclude each other, as under the kernel's inode locks: the client could otherwise accept a change under a
 //! delegation that its own concurrent request makes invalid. Other calls wait only for abandoned ones, so that they show
-//! their outcome.
+//! their outcome. A call is *abandoned* if its caller has returned at a deadline or a cancellation while it still runs.
 
 use mooseng_types::InodeId;
 use parking_lot::{Condvar, Mutex};
@@ -50,7 +50,10 @@ pub(super) struct Changes {
 }
 
 /// Ends a change or a sync when it is dropped.
-pub(super) struct Running<'a>(&'a Changes, u64);
+pub(super) struct Running<'a> {
+    changes: &'a Changes,
+    id: u64,
+}
 
 impl Changes {
     pub(super) const NO_OBJECT: InodeId = InodeId::from_raw(0);
@@ -59,15 +62,16 @@ impl Changes {
     pub(super) fn lock(&self, objects: &[InodeId]) -> Result<Running<'_>> {
         let running = self.add(objects, true);
         let mut state = self.state.lock();
-        while state.entries.iter().any(|entry| entry.blocks(running.1, objects)) {
+        while state.entries.iter().any(|entry| entry.blocks(running.id, objects)) {
             interrupt::check()?;
             self.ended.wait_for(&mut state, POLL_INTERVAL);
         }
         for entry in &mut state.entries {
-            entry.is_running |= entry.id == running.1;
+            entry.is_running |= entry.id == running.id;
         }
         drop(state);
-        // Either this check fails, or the caller's next call finds the entry.
+        // If the call was abandoned before its entry was marked as running, this check stops it. If it is abandoned
+        // later, the caller's next call finds the entry and waits for it.
         interrupt::check().map(|()| running)
     }
 
@@ -93,7 +97,7 @@ impl Changes {
             is_exclusive,
             is_running: !is_exclusive,
         });
-        Running(self, id)
+        Running { changes: self, id }
     }
 
     /// Waits until no object that `matters` has an abandoned call.
@@ -119,11 +123,11 @@ impl Changes {
 impl Running<'_> {
     /// Adds objects to the change, unless another runs on them. Waiting here could deadlock.
     pub(super) fn try_extend(&self, objects: &[InodeId]) -> bool {
-        let entries = &mut self.0.state.lock().entries;
-        if entries.iter().any(|other| other.is_running && other.blocks(self.1, objects)) {
+        let entries = &mut self.changes.state.lock().entries;
+        if entries.iter().any(|other| other.is_running && other.blocks(self.id, objects)) {
             return false;
         }
-        if let Some(own) = entries.iter_mut().find(|entry| entry.id == self.1) {
+        if let Some(own) = entries.iter_mut().find(|entry| entry.id == self.id) {
             own.objects.extend(objects);
         }
         true
@@ -132,11 +136,11 @@ impl Running<'_> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock();
+        let mut state = self.changes.state.lock();
         let abandoned =
-            state.entries.extract_if(.., |entry| entry.id == self.1).filter(Entry::is_abandoned).count();
+            state.entries.extract_if(.., |entry| entry.id == self.id).filter(Entry::is_abandoned).count();
         state.abandoned_ends += abandoned as u64;
-        self.0.ended.notify_all();
+        self.changes.ended.notify_all();
     }
 }
 

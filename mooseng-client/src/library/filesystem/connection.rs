@@ -111,8 +111,9 @@ impl Connection {
         Ok(cell)
     }
 
-    /// Changes some objects in the cell of `at`, and those that lose the `removed` names,
-    /// unless the program is fenced or the call is abandoned.
+    /// Runs `change` in the cell of the inode `at`, unless the program is fenced or the call is abandoned. Other
+    /// changes are excluded from `objects`, and from the objects that the `removed` names refer to, which `change`
+    /// gets.
     pub(super) fn change<T>(
         &self,
         program: Program,
@@ -136,6 +137,8 @@ impl Connection {
                 interrupt::check()?;
                 return self.guarded(|| cell.under_fence(program, || change(&cell, &named))?)?;
             }
+            // Another change has one of those objects, and waiting for it with the first lock held could deadlock. The
+            // names may change until all are locked together, so the loop looks them up again.
             drop(running);
             running = self.changes.lock(&[objects, &named].concat())?;
         }

@@ -56,7 +56,7 @@ impl Entry {
 struct Listing {
     directory: InodeId,
     page: std::vec::IntoIter<DirEntry<Attributes>>,
-    /// The cookie that the next page follows.
+    /// The cookie that the next page follows. `None` after the last page, and after an error.
     next: Option<u64>,
 }
 
@@ -66,7 +66,9 @@ impl Listing {
     }
 
     fn next(&mut self, fs: &FileSystem) -> io::Result<Option<DirEntry<Attributes>>> {
-        if let Some(cookie) = self.next.take_if(|_| self.page.len() == 0) {
+        if self.page.len() == 0
+            && let Some(cookie) = self.next.take()
+        {
             let directory = self.directory;
             let page = fs.run("read_dir", move |fs| {
                 let client = &fs.connection.cell(directory)?.client;
@@ -158,6 +160,7 @@ fn remove_tree(
     top: InodeId,
     kind: FileKind,
 ) -> io::Result<()> {
+    // `next` is the entry to remove or to descend into, and `open` is the stack of directories that are being emptied.
     let mut next = Some((parent, name, top, kind));
     let mut open = Vec::new();
     loop {

@@ -36,8 +36,9 @@ impl FileSystem {
         })
     }
 
-    /// Durably gives a name and an attribute to a synced, unnamed file, or without one removes the name. Fails with
-    /// `EEXIST` if the name no longer has the `expected` content, or is no longer vacant.
+    /// Durably gives a name and an extended attribute to the synced, unnamed file `new`, or without one removes the
+    /// name. With `expected`, it fails with `EEXIST` unless the name still has that content, or for `Some(None)` is
+    /// still vacant.
     pub fn replace(
         &self,
         name: &str,
@@ -45,6 +46,7 @@ impl FileSystem {
         new: Option<(&File, (&'static str, Bytes))>,
     ) -> io::Result<()> {
         let name = FileName::parse(name.as_bytes()).map_err(ClientError::from)?;
+        // The request expresses a vacant name as inode 0.
         let expected = expected
             .map(|old| old.map_or((0, 0), |expected| (expected.inode.raw(), expected.content_version)));
         let (new, xattr) = new.map(|(file, xattr)| (file.handle().file.inode(), xattr)).unzip();
@@ -52,7 +54,8 @@ impl FileSystem {
         self.walk("replace", move |walk| {
             let fs = walk.fs;
             let parent = Target::from("/").find(walk)?.inode;
-            // Changes need to take turns only if some may be made under a delegation.
+            // Changes need to exclude each other only if some may be made under a delegation. Otherwise `turns` is 0,
+            // which empties both slices below, so that nothing is locked.
             let turns = usize::from(!fs.connection.namespace.config().name_delay().is_zero());
             Ok(fs.connection.change(
                 fs.credentials.program(),

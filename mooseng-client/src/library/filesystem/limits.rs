@@ -141,6 +141,8 @@ impl FileSystem {
                 "too many calls wait for the servers; try again later",
             ));
         }
+        // The outer error means that the wait has ended early, so the worker is told to stop.
+        // The inner result is the call's.
         self.limits.wait(&receiver, || self.connection.guarded(|| ())).inspect_err(|_| token.raise())?
     }
 }

@@ -19,6 +19,7 @@ use crate::common::program::Program;
 use crate::pure::locks::CallKind;
 use crate::{ClientError, Result};
 
+/// The kinds of locks, in the order of a handle's `has_locked` flags.
 const KINDS: [LockKind; 2] = [LockKind::Flock, LockKind::OpenFile];
 /// How long a call waits past its limit to learn whether it has got the lock after all.
 const WITHDRAWAL: Duration = Duration::from_secs(1);
@@ -40,10 +41,15 @@ impl Handle {
 
     /// Starts to release all locks, which also lifts the fence of a lost one.
     pub(super) fn unlock_all(&self) -> Vec<Answer> {
-        let used =
-            KINDS.into_iter().zip(&self.has_locked).filter(|(_, used)| used.swap(false, Ordering::AcqRel));
-        let locks = used.map(|(kind, _)| self.lock_of(kind, LockMode::Shared, LockRange::ALL));
-        locks.map(|all| self.start_call(unique_number(), Program::default(), CallKind::Close, all)).collect()
+        let mut answers = Vec::new();
+        for (kind, has_locked) in KINDS.into_iter().zip(&self.has_locked) {
+            let was_used = has_locked.swap(false, Ordering::AcqRel);
+            if was_used {
+                let all = self.lock_of(kind, LockMode::Shared, LockRange::ALL);
+                answers.push(self.start_call(unique_number(), Program::default(), CallKind::Close, all));
+            }
+        }
+        answers
     }
 
     /// Releases all locks, and waits until other clients can get them.
@@ -144,6 +150,7 @@ impl File {
             Ok(result) => return Ok(result?),
             Err(reached) => reached,
         };
+        // The wait has ended without an answer, so the call is withdrawn. It may have got the lock meanwhile.
         handle.cell.client.locks.interrupt(id);
         match answer.recv_timeout(WITHDRAWAL) {
             Ok(Ok(found)) => Ok(found),

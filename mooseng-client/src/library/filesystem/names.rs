@@ -91,6 +91,7 @@ impl FileSystem {
             let place = walk.resolve(&link, LastLink::Keep)?;
             let name = place.vacant(FileKind::File)?;
             check_same_cell(source.inode.cell(), name.0.cell())?;
+            // A source that has vanished since the walk causes a retry, but one that had no name even then is an error.
             let is_deleted = source.nlink == 0 && !source.flags().has(InodeFlags::LINKABLE);
             let linked =
                 fs.change([source.inode, name.0], |cell| cell.link(fs.ids(), source.inode, name).map(drop));
@@ -150,6 +151,7 @@ impl FileSystem {
                 &[old.0, new.0],
                 &[old, new],
                 |cell, named| match named {
+                    // As in `rename(2)`, nothing happens if both names refer to the same object.
                     [source, target] if source == target && mode != RenameMode::NoReplace => Ok(()),
                     _ => cell.rename(fs.ids(), old, new, mode, None),
                 },

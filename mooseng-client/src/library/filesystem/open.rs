@@ -171,6 +171,8 @@ fn open_existing(
 
 /// Whether a create must not open this object, by this host's `fs.protected_regular`.
 fn is_protected(place: &Place, object: &Attributes, caller: Option<u32>) -> bool {
+    // Level 1 protects objects in sticky directories that anyone may write, and level 2 also in those that the group
+    // may write. `WRITE` is the bit for others, and `WRITE << 3` that for the group.
     let level = || if object.kind == FileKind::File { procfs::protection("regular") } else { 1 };
     place.may_be_planted(object, caller, WRITE) && level() >= 1
         || place.may_be_planted(object, caller, WRITE << 3) && level() >= 2

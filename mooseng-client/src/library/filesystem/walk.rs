@@ -26,6 +26,7 @@ const TRIES: u32 = 16;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Subtree {
     root: Root,
+    /// The junction whose current cell the root follows. With `None`, the root stays in its cell.
     junction: Option<u32>,
 }
 
@@ -108,11 +109,10 @@ pub(super) struct Walk<'a> {
     pub(super) is_retry: bool,
 }
 
-/// Makes an error about an object that a walk has just found cause a retry.
+/// Turns `ENOENT` for an object that a walk has just found into `ESTALE`, after which the call is repeated.
 pub(super) fn stale_if_gone(error: impl Into<io::Error>) -> io::Error {
-    Some(error.into())
-        .filter(|failure| failure.raw_os_error() != Some(libc::ENOENT))
-        .unwrap_or_else(|| os(libc::ESTALE))
+    let error: io::Error = error.into();
+    if error.raw_os_error() == Some(libc::ENOENT) { os(libc::ESTALE) } else { error }
 }
 
 impl FileSystem {
@@ -188,8 +188,12 @@ impl Walk<'_> {
         while let Some(name) = names.pop() {
             if matches!(&name[..], b"." | b"..") {
                 self.check_search(&place.directory)?;
-                place.directory =
-                    place.ancestors.pop_if(|_| name.len() == 2).map_or(place.directory, |(above, _)| above);
+                // At the view's root there is no ancestor, so `..` stays there.
+                if matches!(&name[..], b"..")
+                    && let Some((above, _)) = place.ancestors.pop()
+                {
+                    place.directory = above;
+                }
                 continue;
             }
             let name = FileName::parse(&name).map_err(ClientError::from)?;

@@ -73,8 +73,8 @@ impl FuseFs {
             || self.shares_flock(request, Locks::held_flocks)
     }
 
-    /// Whether the caller descends from a process that has lost a lock. A job that only starts programs would otherwise
-    /// never meet its fence.
+    /// Whether the caller descends from a process that has lost a lock. A job that makes its changes only through the
+    /// programs that it starts would otherwise never be fenced.
     fn serves_former_holder(&self, request: &Request) -> bool {
         let holders = self.client.locks.inspect(Locks::forfeited_processes);
         let processes = &self.lock_users.processes;

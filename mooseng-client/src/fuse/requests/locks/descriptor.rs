@@ -5,7 +5,8 @@ use std::io::ErrorKind;
 
 use crate::fuse::serving::caller;
 
-/// The thread may not have gone to sleep yet when its request arrives.
+/// How often `/proc/TID/syscall` is read at most. It shows `running` instead of the call until the thread has gone to
+/// sleep, which may be after its request has arrived.
 const READS_MAX: usize = 100;
 
 /// A descriptor whose close ends a process's POSIX locks.
@@ -75,6 +76,7 @@ fn posix_lock_call(line: &str) -> Option<u64> {
         .then_some(descriptor & u64::from(u32::MAX))
 }
 
+/// Returns the checksum of the mount id and the inode number in a descriptor's `fdinfo`.
 fn identity(info: &str) -> u32 {
     info.lines()
         .filter(|line| line.starts_with("mnt_id:") || line.starts_with("ino:"))

@@ -69,10 +69,12 @@ struct Entry<R> {
     /// `None` once the handler has taken it, or the request is abandoned.
     reply: Option<R>,
     token: Interrupt,
-    /// When the kernel's interrupt takes effect.
+    /// When the kernel's interrupt takes effect. `None` if the request has not been interrupted.
     deadline: Option<Duration>,
     /// When the token was raised.
     cancelled: Option<Duration>,
+    /// When the thread was last inspected in `/proc`, or else when the request arrived. `None` after an interrupt,
+    /// until the first inspection.
     inspected: Option<Duration>,
     /// The handler no longer waits, and is building its reply.
     is_committed: bool,
@@ -96,7 +98,9 @@ pub(super) struct Table<R> {
     received: u64,
     write_backs: u64,
     phase: Phase,
+    /// The threads whose requests were cancelled lately, and when.
     cancelled_threads: VecDeque<(u32, Duration)>,
+    /// The ranges whose read-ahead was cancelled lately.
     failed_ranges: VecDeque<(InodeId, Range<u64>)>,
     /// How much longer read-ahead may take, because the mount's link is slow.
     pub(super) link_allowance: Duration,
@@ -171,6 +175,7 @@ impl<R> Table<R> {
             self.on_readers += 1;
             Place::Reader
         } else {
+            // The times at which the requests that are not stalled yet will be.
             let stalls = || {
                 let times = self.entries().filter_map(|(_, entry)| Some(entry.admitted?.1 + STALLED));
                 times.filter(|time| *time > now)
@@ -398,6 +403,7 @@ impl<R> Table<R> {
     }
 }
 
+/// Returns the condition under which a request is to be cancelled now, or `None` if it must go on.
 fn condition<R>(
     entry: &Entry<R>,
     failed: &VecDeque<(InodeId, Range<u64>)>,
@@ -421,7 +427,8 @@ fn condition<R>(
     }
 }
 
-/// A kernel with large folios repeats a failed read with several pages, and reports a second failure.
+/// Whether a read lies within a range whose read-ahead was cancelled. A kernel with large folios repeats such a read
+/// with several pages, and reports a second failure to the program, so the repetition must not time out.
 fn is_repeated(failed: &VecDeque<(InodeId, Range<u64>)>, file: InodeId, range: &Range<u64>) -> bool {
     failed
         .iter()
