@@ -193,9 +193,11 @@ impl Locks {
         files.map(|(inode, file)| (*inode, file.held.iter().collect(), file.waiting().collect()))
     }
 
+    /// Lets one file make progress. If a call has begun to wait, fails the calls that would deadlock.
     fn advance(&mut self, inode: InodeId, now: Conditions) {
         self.step(inode, now);
-        if !self.files.get_mut(&inode).is_some_and(FileLocks::take_new_wait) {
+        let has_new_wait = self.files.get_mut(&inode).is_some_and(FileLocks::take_new_wait);
+        if !has_new_wait {
             return;
         }
         while let Some((id, owner)) = self.files.get_mut(&inode).and_then(FileLocks::take_unchecked) {
@@ -245,7 +247,8 @@ impl Locks {
         holders
     }
 
-    /// A cycle of waits may run through this mount and others. The leader finds it only if it sees every wait.
+    /// Gives up the delegations under which a process waits, if a process also waits at the masters. A cycle of waits
+    /// may run through this mount and others, and the leader finds it only if it sees every wait.
     fn expose_waits(&mut self, now: Conditions) {
         if !self.active_files().any(|(_, file)| file.has_process_waiting(Place::Masters)) {
             return;
@@ -259,6 +262,7 @@ impl Locks {
         }
     }
 
+    /// Gives up a batch of idle delegations, if the client has too many.
     fn trim(&mut self, now: Conditions) {
         if self.totals.delegations <= DELEGATIONS_KEPT {
             return;

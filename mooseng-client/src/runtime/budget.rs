@@ -57,6 +57,7 @@ impl Account {
         span: usize,
         time_limit: Duration,
     ) -> Option<Permit> {
+        // This predicate also takes the bytes: when it returns `false`, they belong to the share.
         let is_full = |budget: &mut Budget| !budget.take(&mut self.share.lock(), group, bytes, span);
         let is_taken = !self
             .shared
@@ -88,7 +89,8 @@ impl Permit {
 
     /// Records whether the account's data waits for a retry. Only one of its permits may do so.
     pub(crate) fn set_stalled(&mut self, is_stalled: bool) {
-        if std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
+        if self.is_stalled != is_stalled {
+            self.is_stalled = is_stalled;
             self.account.change(|budget, share| budget.set_stalled(share, is_stalled));
         }
     }

@@ -48,6 +48,7 @@ struct Piece {
     range: Range<u64>,
     /// The piece is dropped when this many more bytes have been read.
     unread: u64,
+    /// The position of the stream that claimed the piece. It dangles if there was no stream, or the stream has ended.
     stream: Weak<AtomicU64>,
     used: Duration,
     /// Whether a reader waits for the fetch. Other fetches need no wake-up.
@@ -120,12 +121,14 @@ impl DataCache {
         if pieces.get(&key).is_some_and(|piece| !piece.is_ready() || piece.range.start <= range.start) {
             return Err(Refusal::Present);
         }
-        // Each piece of a stream has a weak reference. While the cache has room, these counts spare it a search.
+        // A stream may hold up to twice the free space. Each of its pieces has a weak reference to it, so the weak
+        // count gives their number without a search of the cache.
         let free = self.pieces_max.saturating_sub(pieces.len());
         let has_room = stream.is_some_and(|stream| Arc::weak_count(stream) < 2 * free);
         if !has_room {
             self.make_room(&mut pieces, key.inode.cell(), stream, now)?;
         }
+        // Without a stream the piece serves repeated reads, so no amount of reading drops it.
         let unread = if stream.is_some() { range.end - range.start } else { u64::MAX };
         let stream = stream.map(Arc::downgrade).unwrap_or_default();
         pieces
@@ -236,7 +239,9 @@ impl Loading {
     pub(crate) fn start(&self) -> bool {
         let mut pieces = self.cache.pieces.lock();
         let queued = pieces.get_mut(&self.key).filter(|piece| piece.state == State::Queued);
-        queued.map(|piece| piece.state = State::Fetching).is_some()
+        let Some(piece) = queued else { return false };
+        piece.state = State::Fetching;
+        true
     }
 
     /// Stores the fetched range.

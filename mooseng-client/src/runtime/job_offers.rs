@@ -42,7 +42,8 @@ impl Offers {
         self.0.push_back((key, offer));
     }
 
-    /// Returns the request that was offered to this directory. A clone without a source finds none.
+    /// Returns the request that was offered to this directory. If no source was named for a clone, its source is inode
+    /// 0, which does not exist.
     fn request(&self, key: Key, directory: InodeId) -> Option<schema::TreeJobRequest> {
         let (_, offer) = self.0.iter().find(|(other, _)| *other == key)?;
         let mut request = offer.request.clone().filter(|request| request.directory == directory.raw())?;
@@ -80,10 +81,11 @@ impl JobOffers {
         value: &[u8],
         may_be_covered: impl FnOnce(&[u8]) -> bool,
     ) -> Result<()> {
+        let (token, _) = key;
         let request =
             if value.len() <= OFFER_BYTES_MAX { schema::TreeJobRequest::decode(value).ok() } else { None };
         let request = schema::TreeJobRequest {
-            token: key.0,
+            token,
             directory: directory.raw(),
             ..request.ok_or(FsError::Invalid)?
         };

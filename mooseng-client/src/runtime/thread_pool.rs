@@ -194,6 +194,7 @@ impl<Q: JobQueue> ThreadPool<Q> {
         let mut trim = IdleTrim::default();
         let mut idle = Duration::ZERO;
         queue.state.idle.push(me.clone());
+        // Whoever wakes this thread removes it from `idle`, which ends the loop.
         while let Some(place) = queue.state.idle.iter().rposition(|thread| thread.id() == me.id()) {
             let is_watching = place + 1 == queue.state.idle.len();
             let delay = if is_watching { queue.delay() } else { None };
@@ -201,6 +202,7 @@ impl<Q: JobQueue> ThreadPool<Q> {
                 queue.state.idle.pop();
                 return Some(queue);
             }
+            // `None` means that the thread has been idle for long enough to end.
             let left = self.0.idle_max.checked_sub(idle).filter(|left| !left.is_zero());
             let stays = is_watching && (queue.state.keeps_one || queue.demand() > 0);
             if left.is_none() && !stays {
@@ -208,7 +210,8 @@ impl<Q: JobQueue> ThreadPool<Q> {
                 queue.state.threads -= 1;
                 return None;
             }
-            // A thread that stays beside others must find out whether it is still the last.
+            // A thread that stays beyond its idle time wakes periodically while the pool has others, to find out
+            // whether it is still the last in `idle`.
             let again = (queue.state.threads > 1).then_some(IDLE_MAX);
             drop(queue);
             let parked = Instant::now();

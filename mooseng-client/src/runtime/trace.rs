@@ -74,9 +74,10 @@ impl Trace {
         if let Some(outcome) = outcome {
             tracing::debug!(parent: &self.span, ?outcome, ?waited, "request ended");
         }
-        if waited < SLOW || std::mem::replace(&mut self.is_slow, true) {
+        if waited < SLOW || self.is_slow {
             return;
         }
+        self.is_slow = true;
         let Some(suppressed) = limit.lock().admit(now) else { return };
         // The span is usually disabled, so the warning repeats its fields.
         let id = self.id;

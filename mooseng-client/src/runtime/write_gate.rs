@@ -52,7 +52,8 @@ impl State {
     }
 }
 
-/// A change in progress. It must stay on its thread.
+/// A change in progress. It must stay on its thread. It holds `None` if it is not counted at a gate, as for a step
+/// within another change.
 #[derive(Debug, Default)]
 #[must_use]
 pub(crate) struct Admitted<'a>(Option<&'a WriteGate>);
@@ -76,8 +77,9 @@ impl WriteGate {
 
     pub(crate) fn set_access(&self, access: Access) {
         let mut state = self.state.lock();
-        if std::mem::replace(&mut state.access, access) != access {
-            // One attempt that follows another must also let the kernel write back.
+        if state.access != access {
+            state.access = access;
+            // The hold ends even if another flush attempt follows, so that the kernel can first write back its pages.
             state.is_holding = false;
             state.flushed = None;
             state.is_refused &= matches!(access, Access::Flushing(_));
@@ -124,7 +126,11 @@ impl WriteGate {
     pub(crate) fn begin_flush(&self) -> Option<u64> {
         let mut state = self.state.lock();
         let Access::Flushing(attempt) = state.access else { return None };
-        (state.flushed.is_none() && !std::mem::replace(&mut state.is_flushing, true)).then_some(attempt)
+        if state.flushed.is_some() || state.is_flushing {
+            return None;
+        }
+        state.is_flushing = true;
+        Some(attempt)
     }
 
     /// Holds new changes, waits for those in progress, and admits the caller alone. `None` if the attempt has ended.

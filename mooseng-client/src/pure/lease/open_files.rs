@@ -67,6 +67,7 @@ pub struct OpenList {
 /// The open files of a client.
 #[derive(Debug, Default)]
 pub struct OpenFiles {
+    /// The last number given to an open or a release.
     last: u64,
     /// Files that are open, or that the masters may record as open.
     open: BTreeMap<InodeId, Entry>,
@@ -182,9 +183,10 @@ impl OpenFiles {
 
     /// Records a local write. Returns whether another client has changed the file since the last one.
     pub fn written(&mut self, inode: InodeId) -> bool {
-        let is_changed =
-            |entry: &mut Entry| std::mem::replace(&mut entry.written_at, entry.changes) < entry.changes;
-        self.open.get_mut(&inode).is_some_and(is_changed)
+        let Some(entry) = self.open.get_mut(&inode) else { return false };
+        let is_changed = entry.written_at < entry.changes;
+        entry.written_at = entry.changes;
+        is_changed
     }
 
     /// Whether the kernel may have pages from before a newly observed change.
@@ -267,7 +269,7 @@ impl OpenFiles {
     ) -> Result<(), ClientError> {
         self.end(inode, reply.is_ok());
         match reply {
-            // That request opened no new handle.
+            // `end` has counted a handle, but this request opened none.
             Ok(_) => self.closed(inode),
             // Another client has removed it, or this client may not open it, so there is nothing to preserve.
             Err(ClientError::Refused(_)) => {}
@@ -352,6 +354,7 @@ impl OpenFiles {
         for entry in self.open.values_mut() {
             entry.may_be_reported = true;
         }
+        // The list lacks the file of a create in progress, so it must not cover the number of that create.
         let as_of = self.creating.first().map_or(self.last, |first| first - 1);
         OpenList { as_of, inodes: self.open.keys().copied().collect() }
     }

@@ -57,6 +57,7 @@ pub(super) struct Call {
     pub(super) kind: CallKind,
     pub(super) lock: Lock,
     pub(super) stage: Stage,
+    /// The place of the call in the queue of this client or of the leader; 0 while it has none.
     pub(super) ticket: u64,
     /// The leader has sent a notice since the call's last request.
     pub(super) is_notified: bool,
@@ -167,7 +168,8 @@ impl FileLocks {
         }
     }
 
-    /// Makes a change that no other owner can object to.
+    /// Makes a change that no other owner can object to: sets the weaker or equal lock `new`, or with `None` unlocks
+    /// the range of `of`.
     fn lower(&mut self, of: Lock, new: Option<Lock>, now: Conditions, totals: &mut Totals) -> Result<Stage> {
         self.check_limits(of.owner, of.range, new.map(|lock| lock.mode), totals)?;
         if !self.held.of_owner(of.owner).is_empty() {
@@ -287,7 +289,7 @@ impl FileLocks {
     }
 
     pub(super) fn cancel(&mut self, lock: Lock, ticket: u64) {
-        // An entry that is not cancelled expires.
+        // The cancellation may be skipped if too many are pending, because the entry in the leader's queue expires.
         if ticket != 0 && self.cancelled.len() < WAITERS_MAX && !self.cancelled.contains(&(lock, ticket)) {
             self.cancelled.push((lock, ticket));
         }
@@ -316,7 +318,8 @@ impl FileLocks {
         }
     }
 
-    /// Returns the result of a call that needs no decision.
+    /// Returns the result of a call that needs no decision, or `None` if the call goes on. An `Ok` holds the
+    /// conflicting lock that a test has found, if any.
     fn early_result(&self, call: &Call, now: Conditions, totals: &Totals) -> Option<Result<Option<Lock>>> {
         let age = now.time.saturating_sub(call.received);
         let is_interrupted = call.is_interrupted && (age >= GRACE || call.waits_for_holder());

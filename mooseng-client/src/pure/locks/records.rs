@@ -34,10 +34,11 @@ impl Locks {
 
     pub(crate) fn records(&self, inode: InodeId) -> Vec<Record> {
         let mut records = Vec::new();
-        for (key, (_, programs)) in self.fenced.iter().filter(|(key, _)| key.0 == inode) {
+        for (key, (_, programs)) in self.fenced.iter().filter(|((of, _), _)| *of == inode) {
+            let (_, owner) = *key;
             let standing =
                 if self.forfeited.contains(key) { OwnerStatus::Forfeited } else { OwnerStatus::Fenced };
-            records.extend(programs.iter().map(|program| Record::Owner(inode, key.1, *program, standing)));
+            records.extend(programs.iter().map(|program| Record::Owner(inode, owner, *program, standing)));
         }
         let Some(file) = self.files.get(&inode) else { return records };
         let generation =
@@ -104,6 +105,7 @@ impl Locks {
         match self.files.get_mut(&inode) {
             Some(file) if is_holding => file.programs.add(owner, program),
             Some(file) if file.place == Place::Masters => {
+                // The masters may have any lock of this owner, so assume the strongest and release the surplus.
                 file.stored.set(Lock { owner, mode: LockMode::Exclusive, range: LockRange::ALL, pid: 0 });
                 file.surplus.insert(owner);
             }
@@ -115,7 +117,8 @@ impl Locks {
             }
         }
         if !is_holding && standing != OwnerStatus::Unsettled && fate != LockRecovery::Released {
-            self.fenced.entry(key).or_insert((program.process.unwrap_or(0), Vec::new())).1.push(program);
+            let (_, programs) = self.fenced.entry(key).or_insert((program.process.unwrap_or(0), Vec::new()));
+            programs.push(program);
             if standing == OwnerStatus::Forfeited {
                 self.forfeited.insert(key);
             }

@@ -101,7 +101,8 @@ impl FileLocks {
                 self.start_again(call, lock)
             }
             (Action::Acquire { lock, .. }, Err(error)) => {
-                // The request may have been executed.
+                // The request may have been executed, so assume that the masters have the range, and release it as a
+                // surplus.
                 self.stored.set(Lock { mode: LockMode::Exclusive, ..lock });
                 self.surplus.insert(lock.owner);
                 if let Some(id) = call {

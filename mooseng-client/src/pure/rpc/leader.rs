@@ -22,10 +22,12 @@ pub struct LeaderHint {
     masters: Vec<Arc<str>>,
     /// The highest known epoch of the master group.
     epoch: u64,
+    /// The masters that were unreachable, each with the time of its last failure.
     silent: Vec<(Arc<str>, Duration)>,
     leader: Arc<str>,
     /// Whether a master named the leader, as opposed to it being the next one to try.
     is_announced: bool,
+    /// Counts the changes of the presumed leader. It is unrelated to the Raft term.
     term: u64,
     updates: u64,
     timers: Timers,
@@ -100,7 +102,7 @@ impl LeaderHint {
     }
 
     /// Whether to accept a master that reports this epoch. A lower epoch than the highest known means that the group
-    /// was force-recovered without it. A master that is in no group yet reports 0.
+    /// was force-recovered without it. A master that is in no group yet reports 0. A higher epoch is remembered.
     pub fn is_current(&mut self, epoch: u64) -> bool {
         self.epoch = self.epoch.max(epoch);
         epoch == 0 || epoch == self.epoch
@@ -161,6 +163,7 @@ impl LeaderHint {
         }
     }
 
+    /// Adopts a leader that a master has named. Returns whether that is new.
     fn learn(&mut self, address: &str) -> bool {
         if address.is_empty() || (self.is_announced && *self.leader == *address) {
             return false;

@@ -71,6 +71,7 @@ impl AccessTimes {
     pub(crate) fn stored(&mut self, inode: InodeId, sent: Access) {
         match self.pending.get_mut(&inode) {
             Some(access) if *access == sent => drop(self.pending.remove(&inode)),
+            // A read since the batch was built must replace the access time that the masters have just stored.
             Some(later) if later.previous == sent.previous => later.previous = sent.atime,
             _ => {}
         }

@@ -30,6 +30,7 @@ pub(crate) struct Budget {
     /// What each group may always hold, and the largest window of a file.
     guaranteed: usize,
     used: usize,
+    /// The bytes of the files whose data waits for a retry.
     stalled: usize,
     groups: BTreeMap<Group, usize>,
 }
@@ -44,16 +45,19 @@ impl Budget {
     }
 
     /// Adds `bytes` to a file's share if they fit into the limit, and into the `span` that its cell can use. A file changes
-    /// its group only while it holds nothing.
+    /// its group only while it holds nothing. Returns whether the bytes were added.
     pub(crate) fn take(&mut self, share: &mut Share, group: Group, bytes: usize, span: usize) -> bool {
         let group = match share.group {
             Some(current) if share.bytes > 0 => current,
             _ => group,
         };
+        // Stalled data must not block other files, so they may exceed the limit by the stalled bytes. A file may borrow
+        // this way only within a window, which grows as its own data reaches the servers.
         let window = share.drained.saturating_add(FIRST_WINDOW).min(self.guaranteed);
         let may_borrow = !share.is_stalled && share.bytes < window;
         let borrowed = if may_borrow { self.stalled.min(self.limit) } else { 0 };
-        let of_cell = self.groups.range((group.0, None)..).take_while(|((cell, _), _)| *cell == group.0);
+        let (cell, _) = group;
+        let of_cell = self.groups.range((cell, None)..).take_while(|((other, _), _)| *other == cell);
         let in_cell: usize = of_cell.map(|(_, bytes)| bytes).sum();
         // After the span has shrunk, other files must not wait until a large one has drained.
         let fits_span = in_cell + bytes <= span.saturating_add(borrowed) || share.bytes < FIRST_WINDOW;
@@ -85,7 +89,8 @@ impl Budget {
 
     /// Records whether a file's data waits for a retry.
     pub(crate) fn set_stalled(&mut self, share: &mut Share, is_stalled: bool) {
-        match (std::mem::replace(&mut share.is_stalled, is_stalled), is_stalled) {
+        let was_stalled = std::mem::replace(&mut share.is_stalled, is_stalled);
+        match (was_stalled, is_stalled) {
             (false, true) => {
                 self.stalled += share.bytes;
                 share.drained = 0;

@@ -49,7 +49,8 @@ struct Balance {
 pub(crate) enum Spending {
     /// These accounts were debited. [`Credits::end_spending`] must follow.
     Spent(Vec<Account>),
-    /// The account lacks this much, or for zero the knowledge of what it counts. It is busy until [`Credits::release`].
+    /// The account lacks this much. An amount of zero means that the client must first learn which bytes the account
+    /// counts. The account is busy until [`Credits::release`].
     Lacks(Account, Amount),
     /// Another thread is busy with one of the accounts.
     Wait,
@@ -80,7 +81,8 @@ impl Credits {
             return;
         }
         self.heard_at = at;
-        if std::mem::replace(&mut self.summary, summary) != summary {
+        let previous = std::mem::replace(&mut self.summary, summary);
+        if previous != summary {
             self.void();
         }
         if at >= self.trees_since + TREES_TERM {
@@ -105,6 +107,7 @@ impl Credits {
         }
     }
 
+    /// Returns the directory quotas of an object; `None` if they are not cached.
     pub(crate) fn tree(&self, inode: InodeId) -> Option<Tree> {
         if self.summary.has_directories { self.trees.get(&inode).cloned() } else { Some(Tree::default()) }
     }
@@ -157,6 +160,7 @@ impl Credits {
             let amount = match self.counts.get(&account) {
                 _ if !self.may_limit(account) => continue,
                 _ if allocated == Some(length) => length,
+                // The caller did not know that an account counts allocated bytes, and must work out its need again.
                 Some(ByteCount::Allocated) if allocated.is_none() => return Spending::Wait,
                 Some(counts) => counts.choose(length, allocated.unwrap_or(length)),
                 None => return self.lacks(account, Amount::ZERO, now),
@@ -183,9 +187,10 @@ impl Credits {
     fn lacks(&mut self, account: Account, lack: Amount, now: Duration) -> Spending {
         let balance = self.balances.entry(account).or_default();
         balance.used_at = now;
-        if std::mem::replace(&mut balance.is_busy, true) {
+        if balance.is_busy {
             Spending::Wait
         } else {
+            balance.is_busy = true;
             Spending::Lacks(account, lack)
         }
     }

@@ -176,7 +176,9 @@ impl<T> OpQueue<T> {
 
     /// Records that a directory was delegated. Returns whether inode numbers should be reserved now.
     pub fn permitted(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_permitted, true)
+        let is_first = !self.is_permitted;
+        self.is_permitted = true;
+        is_first
     }
 
     /// Whether more numbers should be reserved.

@@ -35,7 +35,7 @@ fn fallbacks(change: &DelegatedOp, error: FsError) -> VecDeque<DelegatedOp> {
         }
         _ => None,
     };
-    // For clusters that have no lost+found.
+    // The last resort is another name in the same directory, for clusters that have no lost+found.
     let beside = match change.target() {
         Some((parent, _)) if error == FsError::Exists => change.diverted(*parent),
         _ => None,

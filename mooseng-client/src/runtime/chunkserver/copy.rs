@@ -16,7 +16,8 @@ use crate::pure::file::write::copy::CopySpan;
 use crate::runtime::messages::WriteOptions;
 use crate::runtime::{messages, wire};
 
-/// The server starts reads for 4 s, and then waits 10 s for its writes. It reports those that cross a slow link.
+/// This exceeds the limits of the server, which starts reads for 4 s and then waits 10 s for its writes. The server
+/// reports the writes that cross a slow link.
 const COPY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The effect of a copy request.

@@ -31,8 +31,8 @@ impl ChunkClient {
         self.dial_while(placement, timeout, &mut || true)
     }
 
-    /// Connects, and times out early if `keep_waiting` returns `false`. A full link delays or loses the packets of a
-    /// handshake, so attempts continue for as long as it excuses that.
+    /// Connects, and times out early if `keep_waiting` returns `false`. A congested link delays or loses the packets of
+    /// a handshake, so a slow attempt is repeated for as long as the server's allowance for congestion lasts.
     pub(crate) fn dial_while(
         &self,
         placement: &Placement,
@@ -70,10 +70,10 @@ impl ChunkClient {
         self.note_round_trip(placement.server, stream.socket(), begun);
         let own = &self.identity.region;
         let timers = self.timers.get();
-        let region =
+        let other_region =
             Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own);
-        self.hedging().set_region(placement.server, region);
-        self.server(address).is_in_other_region.store(region.is_some() && !own.is_empty(), Ordering::Relaxed);
+        self.hedging().set_region(placement.server, other_region);
+        self.server(address).is_in_other_region.store(other_region.is_some() && !own.is_empty(), Ordering::Relaxed);
         let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
         // A server that accepts no data is probed like one that does not reply.
         stream.writer().socket().set_write_timeout(Some(timers.probe_after())).map_err(failed)?;

@@ -68,7 +68,8 @@ impl ChunkClient {
 }
 
 fn verified(member: &Member, chunk: pb::ChunkData) -> Option<Bytes> {
-    // A newer copy may have been written after its snapshot was removed.
+    // A file in a snapshot needs exactly its own version: a newer copy may have been written after the snapshot was
+    // removed.
     let is_exact =
         |version| !member.content.0.attr.is_in_snapshot() || version == member.source.chunk.version.raw();
     let read = chunk.read.filter(|read| member.source.accepts(read.version) && is_exact(read.version))?;

@@ -37,6 +37,7 @@ impl ServerConnections {
     pub(crate) fn take_idle(&self) -> Option<FrameStream> {
         let pop = || self.idle.lock().pop();
         let is_open = |pooled: &Pooled| pooled.idle_since.is_none() || !wire::is_closed(&pooled.stream);
+        // If no connection is idle, `has_late_reply` moves the parked ones that have got their reply into the pool.
         let mut idle = std::iter::from_fn(|| pop().or_else(|| self.has_late_reply().then(pop)?));
         idle.find(|pooled| !pooled.stream.socket().is_superseded() && is_open(pooled))
             .map(|pooled| pooled.stream)

@@ -166,13 +166,14 @@ impl LocalCopies {
     }
 
     fn read_path(&self, key: Key, source: &Source, wanted: ReadRequest) -> ReadPath {
+        let (server, replica) = key;
         let now = self.clock.monotonic();
-        // A copy may have lost this client's own writes, which only its server can detect. Long shard reads run in
-        // parallel on their servers.
-        let is_long_shard_read = !key.1.is_full_copy() && wanted.length >= SHORT;
+        // With `intact`, the copy may have lost this client's own writes, which only its server can detect. Long shard
+        // reads go to their servers too, because they run in parallel there.
+        let is_long_shard_read = !replica.is_full_copy() && wanted.length >= SHORT;
         if source.intact
             || is_long_shard_read
-            || self.remote.lock().get(&key.0).is_some_and(|again| now < *again)
+            || self.remote.lock().get(&server).is_some_and(|again| now < *again)
         {
             return ReadPath::Remote;
         }
@@ -210,6 +211,7 @@ impl LocalCopies {
         wanted: ReadRequest,
         request_descriptor: impl FnOnce(&pb::LendCopyRequest) -> Option<pb::LendCopyReply>,
     ) -> Option<Arc<Descriptor>> {
+        let (server, _) = key;
         let requested_at = self.clock.monotonic();
         let mailbox = Mailbox::open().ok()?;
         let reply = request_descriptor(&pb::LendCopyRequest {
@@ -232,7 +234,7 @@ impl LocalCopies {
         let file = match mailbox.take(&reply.receipt) {
             Ok(file) if reply.lent => file,
             _ => {
-                self.remote.lock().insert(key.0, requested_at + AGAIN);
+                self.remote.lock().insert(server, requested_at + AGAIN);
                 return None;
             }
         };
@@ -250,12 +252,13 @@ impl LocalCopies {
         wanted: ReadRequest,
         buffers: &Arc<BufferPool>,
     ) -> Option<ReadReply> {
+        let (_, replica) = key;
         let copy_length = u64::from(descriptor.reply.copy_length);
         let start = wanted.offset / BLOCK_SIZE * BLOCK_SIZE;
         let end = (wanted.offset + wanted.length).next_multiple_of(BLOCK_SIZE).min(copy_length);
         let length = end - start;
         let mut buffer = buffers.take_unbounded(usize::try_from(length).ok()?);
-        let is_long = CacheBypass::applies_to(length, key.1.is_full_copy()) || end == copy_length;
+        let is_long = CacheBypass::applies_to(length, replica.is_full_copy()) || end == copy_length;
         let past_cache = is_long && !descriptor.file.is_cached(start, length) && {
             let now = self.clock.monotonic();
             self.copies.lock().get_mut(&key).is_some_and(|copy| copy.past_cache.admit(now, start, length))
@@ -270,7 +273,7 @@ impl LocalCopies {
         let checksums = descriptor.reply.checksums.get(first..).unwrap_or_default();
         let payload = (start, Bytes::from_owner(buffer));
         let range = (wanted.offset, wanted.length);
-        match ReadReply::verified(key.1, payload, checksums, copy_length, range) {
+        match ReadReply::verified(replica, payload, checksums, copy_length, range) {
             ReadReply::Bytes { damaged, .. } if !damaged.is_empty() => None,
             result => Some(result),
         }

@@ -12,8 +12,11 @@ use crate::pure::cache::PostOpAttrs;
 /// What a name refers to before and after it is replaced; see `ReplaceRequest`.
 #[derive(Debug)]
 pub(crate) struct Replacement {
+    /// The inode that the name must refer to (0 for none), and the version of its content. `None` skips the check.
     pub(crate) expected: Option<(u64, u64)>,
+    /// The unnamed file that gets the name; `None` only removes the name.
     pub(crate) new: Option<InodeId>,
+    /// The name and value of the first extended attribute of the new file.
     pub(crate) xattr: (&'static str, Bytes),
 }
 
@@ -67,8 +70,8 @@ impl GatewayRequests<'_> {
             inode: replacement.new.map(InodeId::raw),
             xattr: replacement.xattr.0.into(),
             value: replacement.xattr.1.clone(),
-            expected_inode: replacement.expected.map(|expected| expected.0),
-            expected_version: replacement.expected.map_or(0, |expected| expected.1),
+            expected_inode: replacement.expected.map(|(inode, _)| inode),
+            expected_version: replacement.expected.map_or(0, |(_, version)| version),
             remover,
         })?)
     }

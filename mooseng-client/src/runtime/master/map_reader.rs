@@ -126,6 +126,7 @@ impl MapReader {
                 let stream = peer.stream.take();
                 peer.is_busy = self.workers.try_submit(move || shared.ask(&address, stream, current));
                 if !peer.is_busy {
+                    // The request could not be submitted. It counts as completed, so that this round can end.
                     peer.round = current;
                 }
             }

@@ -89,10 +89,12 @@ struct Wait {
 impl Wait {
     /// Whether the caller may exceed the limit on open connections.
     fn is_over(&mut self, returns: u64, now: Duration, patience: Duration) -> bool {
-        if returns != self.returns.0 {
+        let (known_returns, _) = self.returns;
+        if returns != known_returns {
             self.returns = (returns, now);
         }
-        now >= self.returns.1 + patience || now >= self.begun + patience * OVERTAKEN_MAX
+        let (_, last_return) = self.returns;
+        now >= last_return + patience || now >= self.begun + patience * OVERTAKEN_MAX
     }
 }
 
@@ -129,8 +131,8 @@ impl<C> Pool<C> {
                 wait.is_over(state.returns, now, bounds.patience) || open + state.dials < bounds.open;
             let refused = state.refused.as_ref().filter(|(by, _)| **by == *address);
             // After a refusal, one caller at a time finds out whether the master has room again.
-            let (dials, from) = refused.map_or((bounds.dials, now), |(_, until)| (1, *until));
-            if has_room && state.dials < dials && now >= from {
+            let (dials_max, dial_from) = refused.map_or((bounds.dials, now), |(_, until)| (1, *until));
+            if has_room && state.dials < dials_max && now >= dial_from {
                 state.dials += 1;
                 return Ok(Acquired::Dial(Slot(self)));
             }
@@ -139,7 +141,7 @@ impl<C> Pool<C> {
                 self.available.wait_for(&mut state, due - now);
                 continue;
             }
-            if now < from {
+            if now < dial_from {
                 return Err(CallError::Unavailable {
                     message: format!("{address} has just refused a connection"),
                 });
@@ -189,7 +191,8 @@ impl<C> Pool<C> {
         state.idle.retain_mut(|idle| {
             let is_to_leader = *idle.address == *leader;
             newer -= usize::from(is_to_leader);
-            now < *idle.idle_since.get_or_insert(now) + timeout || is_to_leader && newer < kept
+            let idle_since = *idle.idle_since.get_or_insert(now);
+            now < idle_since + timeout || is_to_leader && newer < kept
         });
     }
 }

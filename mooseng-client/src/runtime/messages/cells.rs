@@ -69,6 +69,7 @@ impl CellMap {
                     is_voter: master.voter,
                 })
                 .collect();
+            // The leader comes first, then the other voters.
             masters.sort_by_key(|master| (master.address != leader, !master.is_voter));
             map.cells.insert(
                 cell_id(cell.cell)?,
@@ -79,6 +80,7 @@ impl CellMap {
             let pinned = directory(pinned)?;
             map.directories.insert(pinned.attr.inode, pinned);
         }
+        // With an empty map, this only updates each junction's primary from the roles that its cells have reported.
         map.absorb(&Self::default());
         Ok(map)
     }

@@ -13,7 +13,8 @@ use crate::{ClientError, Loss};
 /// Forgets all dirty data and leases, without recording an error. Returns whether any data was not durable.
 pub(crate) fn all(file: &mut File) -> bool {
     file.wakeup = true;
-    let lost = file.buffer.clear() | file.leases.values().any(WriteLease::is_at_risk);
+    let had_buffered_data = file.buffer.clear();
+    let lost = had_buffered_data | file.leases.values().any(WriteLease::is_at_risk);
     file.leases.clear();
     file.mtime = None;
     file.acked_end = 0;
@@ -56,7 +57,8 @@ pub(crate) fn chain_failed(file: &mut File, key: LeaseKey, grant: &Grant, fault:
 
 /// Handles a chunk with no writable copy: its pending data and its acknowledged but non-durable data are lost.
 pub(crate) fn chunk_without_copies(file: &mut File, key: LeaseKey, cause: ChunkCause) {
-    if file.lease(key).is_some_and(WriteLease::reset) {
+    let has_lost_acked_data = file.lease(key).is_some_and(WriteLease::reset);
+    if has_lost_acked_data {
         file.losses.note(Loss::Unwritable(cause));
         drop_acked_length(file);
     }

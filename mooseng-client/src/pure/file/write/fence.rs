@@ -27,6 +27,7 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
+    /// Records that the buffer becomes dirty after `invalidations` known changes by other clients.
     pub(crate) fn dirtied(&mut self, invalidations: u64) {
         self.base = invalidations;
     }
@@ -51,9 +52,10 @@ impl File {
     /// Records that the session has lapsed `lapses` times. After a new lapse each lease is requested again, which shows
     /// whether it was revoked, and lets a snapshot preserve the chunk first.
     pub fn session_lapsed(&mut self, lapses: u64) {
-        if std::mem::replace(&mut self.fence.lapses, lapses) == lapses {
+        if self.fence.lapses == lapses {
             return;
         }
+        self.fence.lapses = lapses;
         self.fence();
         self.leases.values_mut().for_each(WriteLease::session_lapsed);
     }
@@ -66,7 +68,8 @@ impl File {
         self.session = session;
         self.wakeup = true;
         if self.is_guarded && self.is_unpublished() && self.is_small() {
-            // The masters write it only if the file is still empty.
+            // The first content of a new small file can stay dirty. It cannot overwrite data of another client, because
+            // the masters write it only if the file is still empty.
             return;
         }
         drop_uncommitted(self, Loss::SessionExpired);

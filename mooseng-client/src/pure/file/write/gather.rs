@@ -29,8 +29,8 @@ pub(crate) fn add_pieces(file: &mut File, job: &mut WriteJob, which: Take) {
     while job.more.len() + 1 < EXTENTS_MAX && bytes < EXTENTS_BYTES_MAX {
         let last = job.more.last().unwrap_or(&job.piece);
         let rest = last.offset + last.data.len() as u64..start + CHUNK_SIZE;
-        // Holes count as sent before.
-        let fits = |_, length, again: bool| !again && bytes + length <= EXTENTS_BYTES_MAX;
+        // The buffer reports a hole as sent before, so this condition excludes holes too.
+        let fits = |_, length, was_sent_before: bool| !was_sent_before && bytes + length <= EXTENTS_BYTES_MAX;
         let Some(piece) = file.buffer.take_within(rest, which, fits) else { break };
         bytes += piece.data.len();
         lease.blocks.write(piece.offset - start, piece.data.len() as u64);

@@ -77,10 +77,12 @@ pub(crate) struct WriteLease {
     pub(crate) phase: Phase,
     /// The last grant.
     pub(crate) grant: Option<Arc<Grant>>,
+    /// The steps that the copies still need before the first write.
     prepare: VecDeque<Prepare>,
     prepared: bool,
     /// The length that the copies were truncated to, until a sync covers the truncation.
     cut: Option<u64>,
+    /// The last grant was for a chunk with no committed data.
     fresh: bool,
     /// The inline content, while the metadata still has it; the commit removes it there.
     fill: Option<Bytes>,
@@ -109,6 +111,7 @@ pub(crate) struct WriteLease {
     /// When an append first found the lease granted.
     pub(crate) appending_since: Option<Duration>,
     pub(crate) failures: FailureHistory,
+    /// What the next grant request tells the masters.
     params: GrantParams,
     pub(crate) copies: Copies,
     /// Servers that reported an interruption while the copy was written.
@@ -302,10 +305,12 @@ impl WriteLease {
             self.synced = 0;
         }
 
-        // Raising the version takes a request of its own: together with a refused one that did take effect, it would
-        // leave a gap.
+        // A grant at the old version fences nothing, so another request with `renew` follows. The first request does
+        // not set `renew`: if a refused request had raised the version already, a second increment would leave a gap,
+        // which looks like the lease of another client.
         let lacks_fence = std::mem::take(&mut self.must_fence) && self.is_newest(grant.chunk.identity());
         let lacks_space = self.shortage_remains(&grant);
+        // An empty address marks a server whose shard is no longer written.
         for placement in &mut grant.servers {
             if self.given_up.contains(&placement.server) {
                 placement.address.clear();

@@ -31,6 +31,7 @@ pub(crate) struct Losses {
     reported: u64,
     /// The file lacks data, and no `fsync` has reported it; many programs ignore the result of `close`.
     is_damaged: bool,
+    /// The error count at the last log message.
     logged: u64,
     logged_at: Option<Duration>,
 }
@@ -160,7 +161,8 @@ impl Losses {
     }
 
     pub(crate) fn take_unreported(&mut self) -> Option<ClientError> {
-        let known = std::mem::replace(&mut self.reported, self.count).max(self.carried);
+        let known = self.reported.max(self.carried);
+        self.reported = self.count;
         if known < self.count { self.last.clone() } else { None }
     }
 
@@ -176,7 +178,8 @@ impl Losses {
         syscall: Syscall,
     ) -> Result<(), ClientError> {
         let known = if syscall == Syscall::Write { cursor.write } else { cursor.sync };
-        // One program may sync what another wrote, as PostgreSQL's checkpointer does, and the writer may have exited.
+        // A sync reports the loss of an earlier client process even if this cursor is past it. One program may sync
+        // what another wrote, as PostgreSQL's checkpointer does, and the writer may have exited.
         let is_owed =
             syscall == Syscall::Sync && matches!(self.damage(), Some(ClientError::Lost(Loss::Restarted)));
         if known == self.count && !is_owed {

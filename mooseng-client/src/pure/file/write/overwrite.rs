@@ -96,7 +96,9 @@ impl Overwrites {
     /// Records that the masters have applied the commit of a chunk.
     pub(crate) fn committed(&mut self, key: LeaseKey, job: &CommitJob) {
         self.tail = if job.is_tail_open { job.tail } else { None };
-        self.ordered.take_if(|ordered| *ordered == key && self.tail.is_none());
+        if self.ordered == Some(key) && self.tail.is_none() {
+            self.ordered = None;
+        }
         if let Exposure::Committing(held) = self.exposure {
             self.exposure = Exposure::Hidden(held);
         }
@@ -107,7 +109,8 @@ impl Flush {
     /// Begins an `fdatasync` by a client that holds `delegation` on the file. Returns a flush that only sends and syncs,
     /// which [`File::defer_commit`] must follow, or `None` if an ordinary durable flush is needed.
     pub fn of_data(file: &mut File, delegation: Option<DelegationId>, now: Duration) -> Option<Self> {
-        (file.overwrites.observe(delegation) && file.options.durable).then(|| Self::without_commit(file, now))
+        let is_version_hidden = file.overwrites.observe(delegation);
+        (is_version_hidden && file.options.durable).then(|| Self::without_commit(file, now))
     }
 }
 
@@ -121,7 +124,8 @@ impl File {
         let is_tail =
             |index: ChunkIndex, lease: &WriteLease| tail == Some(LeaseKey { index, number: lease.number });
         let tail_end = tail.and_then(|key| self.lease(key)).map_or(0, |lease| lease.acked_end);
-        let may_defer = self.overwrites.observe(delegation)
+        let is_version_hidden = self.overwrites.observe(delegation);
+        let may_defer = is_version_hidden
             && self.acked_end <= size.max(tail_end)
             && self
                 .leases
@@ -164,10 +168,11 @@ impl File {
         let is_dense = self.content.attr().is_some_and(|attr| attr.allocated().is_none());
         let state = &mut self.overwrites;
         let extends = self.size > size;
+        let previous_size = std::mem::replace(&mut state.last_size, self.size).max(size);
         // A long write needs parallel requests more than it needs to save the commit.
-        let is_short = self.size.saturating_sub(std::mem::replace(&mut state.last_size, self.size).max(size))
-            <= PIECE_SIZE;
-        let is_frequent = state.last_sync.replace(now).is_some_and(|last| now < last + SYNC_INTERVAL_MAX);
+        let is_short = self.size.saturating_sub(previous_size) <= PIECE_SIZE;
+        let previous_sync = state.last_sync.replace(now);
+        let is_frequent = previous_sync.is_some_and(|last| now < last + SYNC_INTERVAL_MAX);
         let earlier = if is_frequent { state.appends } else { 0 };
         state.appends = if extends && is_dense && is_short { earlier.saturating_add(1) } else { 0 };
         state.wants_tail = state.appends >= APPENDS_MIN;

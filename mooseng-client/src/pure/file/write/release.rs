@@ -23,6 +23,7 @@ const APPEND_GRACE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct LeaseRelease {
     leases: Vec<LeaseKey>,
+    /// The number of the last write that must be sent before the release.
     mark: u64,
     until: Duration,
     /// The masters record a lease that this client does not hold.
@@ -51,12 +52,14 @@ impl LeaseRelease {
         if !unknown && append::awaits_rest(file, now) {
             return None;
         }
-        // Across regions, the next recall always arrives while the copies are being prepared.
+        // Across regions, the next recall always arrives while the copies are being prepared. It must wait then, or the
+        // lease would be released unused every time.
         let phase = file.lease_of(index).phase;
         if phase == Phase::Granting || (file.timers.is_wan() && phase == Phase::Preparing { running: true }) {
             return None;
         }
-        // The masters take a lease that ends without a commit for a failed write, and reconcile its copies.
+        // The masters treat a lease that ends without a commit as a failed write, and reconcile its copies. An unused
+        // lease is therefore kept briefly for the append that has asked for it.
         let lease = file.lease_of(index);
         let is_awaited = lease.appending_since.is_some_and(|since| now < since + APPEND_GRACE);
         let is_unused = lease.confirmed == 0 && lease.failures.since.is_none();

@@ -24,9 +24,10 @@ pub struct Truncate {
     /// The modification time of the dirty data.
     mtime: TimeNs,
     stage: Stage,
-    /// The dirty data beyond the new end, and the number of the last write. It becomes dirty again if the truncation
-    /// does not happen.
-    cut_off: (Vec<Piece>, u64),
+    /// The dirty data beyond the new end. It becomes dirty again if the truncation does not happen.
+    cut_off: Vec<Piece>,
+    /// The number of the last write before the truncation began.
+    last_write: u64,
 }
 
 impl Truncate {
@@ -35,9 +36,10 @@ impl Truncate {
         let size = change.size.unwrap_or(0);
         let behind =
             file.buffer.dirty_end().checked_sub(size).map(|length| file.buffer.overlay(size, length));
-        let cut_off = (behind.unwrap_or_default(), file.buffer.last_write());
+        let cut_off = behind.unwrap_or_default();
+        let last_write = file.buffer.last_write();
         file.buffer.discard_from(size);
-        file.cut_off.extend(cut_off.0.iter().cloned());
+        file.cut_off.extend(cut_off.iter().cloned());
         let stage = Stage::Flushing(Flush::new(file, false, now));
         Self {
             change,
@@ -45,10 +47,12 @@ impl Truncate {
             until: now + file.options.patience,
             stage,
             cut_off,
+            last_write,
         }
     }
 
-    /// Continues after all leases have been released.
+    /// Continues after all leases have been released. Returns `None` if a new flush has begun, which the caller should
+    /// step at once.
     fn released(&mut self, file: &mut File, now: Duration) -> Option<Step<()>> {
         if file.leases.is_empty() && !file.changing && !file.resizing {
             file.changing = true;
@@ -85,7 +89,7 @@ impl Operation for Truncate {
                     other => return other,
                 },
                 Stage::Sent => {
-                    self.cut_off.0.clear();
+                    self.cut_off.clear();
                     return Step::Done(Ok(()));
                 }
             }
@@ -97,8 +101,8 @@ impl Operation for Truncate {
             release.abandon(file);
         }
         file.cut_off.clear();
-        let (pieces, last_write) = std::mem::take(&mut self.cut_off);
-        if file.buffer.last_write() != last_write && !pieces.is_empty() {
+        let pieces = std::mem::take(&mut self.cut_off);
+        if file.buffer.last_write() != self.last_write && !pieces.is_empty() {
             // Restoring the data would overwrite what another thread has written since.
             return file.losses.note(Loss::NoAnswer);
         }

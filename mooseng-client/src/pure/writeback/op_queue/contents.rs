@@ -173,7 +173,8 @@ impl<T> OpQueue<T> {
     /// Starts to accept contents, which wait at most `delay` to be batched. It needs format version 19, and the
     /// queue must be driven by [`OpQueue::step`].
     pub fn order_contents(&mut self, delay: Duration) {
-        if self.contents.delay.replace(delay).is_none() {
+        let previous = self.contents.delay.replace(delay);
+        if previous.is_none() {
             self.measure();
         }
     }
@@ -216,6 +217,8 @@ impl<T> OpQueue<T> {
         let (files, bytes) = queued.fold((0, 0), |(files, sum), content| (files + 1, sum + content.bytes));
         let are_enough = files >= ROUND_FILES || bytes >= ROUND_BYTES;
         if are_enough {
+            // The file that was just closed waits for the next round unless it is the only one, because its program may
+            // be about to set its attributes.
             self.expedite(|queued| queued != inode || files == 1);
         }
         files == 1 || are_enough
@@ -230,7 +233,12 @@ impl<T> OpQueue<T> {
     /// Makes the selected contents due at once. Returns whether any was not.
     pub fn expedite(&mut self, which: impl Fn(InodeId) -> bool) -> bool {
         let selected = self.contents.all.iter_mut().filter(|content| which(content.inode));
-        selected.fold(false, |any, content| any | !std::mem::take(&mut content.due).is_zero())
+        let mut was_any_delayed = false;
+        for content in selected {
+            was_any_delayed |= !content.due.is_zero();
+            content.due = Duration::ZERO;
+        }
+        was_any_delayed
     }
 
     /// Records that a content needs only the masters from now on, and its size in a log entry.

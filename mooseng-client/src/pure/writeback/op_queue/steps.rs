@@ -298,6 +298,8 @@ impl<T> OpQueue<T> {
         let mut index = self.sent;
         let mut changes = 0;
         let mut bytes = 0;
+        // Each call adds the entry to the totals. The first entry always fits, and the batch ends at the first that
+        // does not.
         let mut fits = |more_changes, more_bytes| {
             let is_first = changes == 0;
             changes += more_changes;
@@ -338,6 +340,7 @@ impl<T> OpQueue<T> {
     /// slow.
     pub fn stop_awaiting_blocked(&mut self, now: Duration) -> bool {
         if self.is_blocked(now) && now >= self.since + BLOCKED_ACK_WAIT {
+            // Each acknowledgement waits for a number of sent operations, so 0 makes it ready.
             for count in self.acks.conditions() {
                 *count = 0;
             }

@@ -38,6 +38,7 @@ impl WriteLease {
     }
 
     fn apply_fault(&mut self, grant: &Grant, fault: Fault, now: Duration) -> FaultOutcome {
+        // A fault that names no server of the chain is attributed to the first one.
         let first = grant.servers.first().map(|placement| placement.server);
         let server =
             fault.server.filter(|server| grant.servers.iter().any(|at| at.server == *server)).or(first);
@@ -119,12 +120,12 @@ impl WriteLease {
     /// Excludes a server that does not respond, unless it may have unsynced data that other copies have lost.
     fn exclude_unavailable(&mut self, grant: &Grant, server: ServerId) {
         let (interrupted, others): (Vec<_>, Vec<_>) =
-            grant.servers.iter().map(|at| at.server).partition(|at| self.interrupted.contains(at));
+            grant.servers.iter().map(|at| at.server).partition(|id| self.interrupted.contains(id));
         if interrupted.is_empty() || interrupted.contains(&server) {
             self.exclude(server);
         } else if others.len() > 1 {
-            for at in interrupted {
-                self.exclude(at);
+            for id in interrupted {
+                self.exclude(id);
             }
         } else {
             self.params.renew = true;

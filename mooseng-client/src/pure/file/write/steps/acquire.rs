@@ -52,6 +52,7 @@ pub(crate) fn next_step(
         file.wakeup = true;
     }
 
+    // A piece size of 0 asks for full copies instead of erasure-coded shards.
     let encoded_piece_bytes = if may_encode(file, index) { PIECE_SIZE as u32 } else { 0 };
     let lease = file.lease_of(index);
     let key = LeaseKey { index, number: lease.number };
@@ -95,6 +96,6 @@ fn may_encode(file: &File, index: ChunkIndex) -> bool {
 /// Whether a chunk could be erasure-coded directly if it were written from its start.
 pub(crate) fn is_encodable(file: &File, index: ChunkIndex) -> bool {
     let is_new = file.leases.get(&index).is_none_or(|lease| lease.grant.is_none());
-    let is_small = file.inline().is_some_and(|content| !content.is_empty());
-    is_new && !is_small && file.streams
+    let has_inline_content = file.inline().is_some_and(|content| !content.is_empty());
+    is_new && !has_inline_content && file.streams
 }

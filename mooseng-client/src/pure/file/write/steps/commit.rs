@@ -69,7 +69,7 @@ pub(crate) fn next_step(
         return Progress::Ready;
     }
 
-    // The bytes of other chunks are not part of the file yet.
+    // A commit of only some chunks must not extend the file over the uncommitted bytes of the others.
     let end = if only.is_some() { acked_end_of(file, &indexes) } else { u64::MAX };
     let size_at_least = committable_size(file).min(end);
     Progress::Do(Action::Commit(begin_job(file, &indexes, size_at_least, after)))
@@ -136,7 +136,8 @@ fn begin_job(file: &mut File, indexes: &[ChunkIndex], size_at_least: u64, after:
     file.changing = true;
     file.releasing = release;
 
-    // Before its first sync, a copy could regain what an earlier writer has left beyond the end.
+    // Only a lease that was synced may open a tail. Before its first sync, a copy could regain what an earlier writer
+    // has left beyond the end.
     let is_synced = |key: &LeaseKey| file.leases.get(&key.index).is_some_and(|lease| lease.synced > 0);
     let possible_tail = match job.leases.last() {
         Some((last, _)) if is_final && !release && is_synced(last) => Some(*last),
