@@ -55,7 +55,8 @@ impl Driver {
             .block_on(async { listen(socket) })
             .with_context(|| format!("listen on {}", socket.display()))?;
         let mut driver = Self { runtime, tasks: JoinSet::new(), connection: None };
-        // The node's copy belongs to the shared mount, which may be running.
+        // On a node, the working copy belongs to the shared mount, which may be running. It must then keep its export,
+        // and a node service alone starts even if the certificate cannot be adopted.
         let scope = if services == Services::Controller { Scope::Any } else { Scope::Same };
         if let Err(error) = Certificate::Client.adopt(&config, scope) {
             ensure!(services == Services::Node, error);
@@ -98,7 +99,8 @@ impl Driver {
         Ok(Controller::new(connection))
     }
 
-    /// A full disk or a failed upgrade does not keep the node from serving.
+    /// Starts the node service. The shared mount is upgraded in the background, so that a full disk or a failed upgrade
+    /// does not keep the node from serving.
     fn start_node(&mut self, config: &Arc<Config>) -> Node {
         let own = Arc::clone(config);
         let mut is_offered = false;
@@ -118,6 +120,7 @@ impl Driver {
     fn repeat(&mut self, mut duty: impl FnMut() -> Result<()> + Send + 'static) {
         let repeated = async move {
             let mut interval = INTERVAL;
+            // The blocking task owns the duty while it runs, and hands it back for the next round.
             while let Ok((result, same)) = tokio::task::spawn_blocking(move || (duty(), duty)).await {
                 duty = same;
                 interval = result.map_or_else(

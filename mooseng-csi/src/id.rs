@@ -8,7 +8,7 @@ use tonic::Status;
 
 /// The specification's limit on names and ids, in bytes.
 const NAME_MAX: usize = 128;
-/// Kubernetes' `snapshot-UUID` has this length. Two labels with their tags fit an id.
+/// The longest label. Kubernetes' `snapshot-UUID` has this length, and two labels with their tags still fit into an id.
 const LABEL_MAX: usize = 45;
 const TAG_DIGITS: usize = 16;
 /// The part of a snapshot's tag that is not its cell.
@@ -33,6 +33,7 @@ impl Label {
                 "a name has 1 to {NAME_MAX} bytes, and no control characters"
             )));
         }
+        // A leading `_` is reserved for digests, so a name with one is hashed too.
         if !name.starts_with('_')
             && let Some(label) = Self::parse(name)
         {

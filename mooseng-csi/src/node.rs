@@ -18,7 +18,8 @@ use crate::wire::{self, Empty, NodeRpc};
 pub(crate) struct Node {
     config: Arc<Config>,
     changes: Calls,
-    /// These wait out an outage, and must not keep pods from ending.
+    /// Queries block during an outage. They are tracked apart from the changes, so that they cannot keep pods from
+    /// ending.
     queries: Calls,
 }
 

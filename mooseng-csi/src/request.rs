@@ -24,6 +24,7 @@ pub(crate) struct Capacity {
 impl Capacity {
     pub(crate) fn of(range: wire::CapacityRange) -> Result<Self, Status> {
         let bytes = |count| u64::try_from(count).map_err(|_| Status::invalid_argument("a size is negative"));
+        // A request gives 0 for a size that it leaves open.
         let least = bytes(range.required_bytes)?;
         let limit = Some(bytes(range.limit_bytes)?).filter(|limit| *limit > 0);
         let wanted = if least > 0 { least } else { limit.unwrap_or(DEFAULT_BYTES) };

@@ -63,7 +63,7 @@ pub(crate) fn write_client_config(config: &Config, name: &str) -> Result<PathBuf
     let mut keys = toml::Table::new();
     keys.insert("masters".into(), masters(config)?.into());
     keys.insert("certificate_file".into(), toml::Value::try_from(Certificate::Client.working_copy(config))?);
-    // A mirror is read-only.
+    // The driver writes, so it must not be routed to a mirror, which is read-only.
     keys.insert("mirrors".into(), false.into());
     fs::write(&path, keys.to_string()).with_context(|| format!("write {}", path.display()))?;
     Ok(path)
@@ -123,7 +123,8 @@ impl Certificate {
         }
     }
 
-    /// Returns the JSON Patch that puts a renewed working copy into the Secret. It fails if the Secret has changed.
+    /// Returns the JSON Patch that puts a renewed working copy into the Secret, or `None` if the copy is not a renewal
+    /// of the Secret's certificate. The API server refuses the patch if the Secret has changed meanwhile.
     fn renewal(self, config: &Config) -> Result<Option<String>> {
         let text = tls::read_pem(&config.secret.join(self.file()))?;
         let old = Identity::of(&IdentityFile::parse(&text)?.chain)?;

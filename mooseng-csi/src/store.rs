@@ -35,9 +35,9 @@ pub(crate) struct Connection {
 /// The export, for the duration of one call.
 #[derive(Debug)]
 pub(crate) struct Store {
-    /// It changes names and classes.
+    /// The client session, which changes names and classes.
     fs: FileSystem,
-    /// They set quotas, take snapshots and run jobs.
+    /// The administrative connection, which sets quotas, takes snapshots and runs jobs.
     masters: Masters,
 }
 
@@ -98,7 +98,7 @@ impl Connection {
 
     fn connect(&self) -> anyhow::Result<FileSystem> {
         let name = format!("{}:{}", mooseng_env::host::name(), self.config.state.display());
-        // Each change is durable when its call returns.
+        // A `name_delay_ms` of 0 disables delegated operations, so each change is durable when its call returns.
         let keys =
             [("name", &name[..]), ("name_delay_ms", "0")].map(|(key, value)| (key.into(), value.into()));
         let file = secret::write_client_config(&self.config, "controller.toml")?;

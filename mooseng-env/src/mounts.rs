@@ -40,6 +40,7 @@ impl Mounts {
     #[must_use]
     pub fn point_of(&self, path: &Path) -> PathBuf {
         let path = resolve(path);
+        // All matching points are prefixes of `path`, so the greatest is the deepest.
         self.mounted.iter().filter(|point| path.starts_with(point)).max().cloned().unwrap_or_default()
     }
 
@@ -47,10 +48,10 @@ impl Mounts {
     /// `before`.
     #[must_use]
     pub fn missing(&self, path: &Path, before: Option<&Path>) -> Option<PathBuf> {
-        let now = self.point_of(path);
+        let current = self.point_of(path);
         let path = resolve(path);
         let mut expected = self.planned.iter().map(PathBuf::as_path).chain(before);
-        expected.find(|point| path.starts_with(point) && !now.starts_with(point)).map(Path::to_owned)
+        expected.find(|point| path.starts_with(point) && !current.starts_with(point)).map(Path::to_owned)
     }
 }
 
@@ -63,7 +64,10 @@ fn resolve(path: &Path) -> PathBuf {
 /// Returns the mount point in a line of `fstab(5)`.
 fn planned_point(line: &[u8]) -> Option<PathBuf> {
     let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
-    fields.next().filter(|source| !source.starts_with(b"#"))?;
+    let source = fields.next()?;
+    if source.starts_with(b"#") {
+        return None;
+    }
     fields.next().map(mount_table::unescape)
 }
 

@@ -103,7 +103,7 @@ fn exposure(path: &Path) -> Option<String> {
     })
 }
 
-/// A command may load its key for every request.
+/// Warns about an exposed key file, but not twice in a row, because a command may load its key for every request.
 fn warn_once_if_exposed(path: &Path) {
     static LAST: Mutex<Option<PathBuf>> = Mutex::new(None);
     let Some(warning) = exposure(path) else { return };

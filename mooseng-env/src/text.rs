@@ -27,14 +27,15 @@ pub fn read(path: &Path, limit_bytes: u64) -> io::Result<String> {
 /// Encodes an edited text like the file `old`: with its character set, byte-order mark and CRLF line ends.
 #[must_use]
 pub fn encode_like(old: &[u8], text: &str) -> Vec<u8> {
-    let (encoding, mark) = detect(old);
-    let (mark, old) = old.split_at(mark);
+    let (encoding, mark_length) = detect(old);
+    let (mark, old) = old.split_at(mark_length);
     let end = if encoding.decode_without_bom_handling(old).0.contains("\r\n") { "\r\n" } else { "\n" };
     if encoding != UTF_8 {
         let unit = if encoding == UTF_16LE { u16::to_le_bytes } else { u16::to_be_bytes };
         return mark.iter().copied().chain(text.replace('\n', end).encode_utf16().flat_map(unit)).collect();
     }
-    // Comments in another character set get their bytes back.
+    // Decoding has turned the invalid bytes of comments in another character set into U+FFFD. Each such comment that is
+    // unchanged in `text` gets its original bytes back.
     let comments = old.split(|byte| b"#\r\n".contains(byte));
     let mut foreign: Vec<_> = comments.filter(|comment| str::from_utf8(comment).is_err()).collect();
     let mut restore =
@@ -49,6 +50,7 @@ pub fn encode_like(old: &[u8], text: &str) -> Vec<u8> {
 
 /// Returns the encoding, and the length of the byte-order mark.
 fn detect(bytes: &[u8]) -> (&'static Encoding, usize) {
+    // Without a mark, an ASCII character beside a zero byte indicates UTF-16.
     Encoding::for_bom(bytes).unwrap_or(match bytes {
         [1..=127, 0, ..] => (UTF_16LE, 0),
         [0, 1..=127, ..] => (UTF_16BE, 0),
@@ -67,7 +69,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         if line.contains('\0') {
             return Err(format!("line {number} has a zero byte, so this is not a text file"));
         }
-        // Any other character set would be a guess, which only in a comment does no harm.
+        // Invalid bytes are tolerated only in a comment. Elsewhere their character set would have to be guessed.
         if is_malformed && line.find('\u{fffd}').is_some_and(|at| !opens_comment(&line[..at])) {
             return Err(format!("line {number} is not valid {}; save the file as UTF-8", encoding.name()));
         }

@@ -187,10 +187,11 @@ impl ErasureCoder {
     fn recipe(&self, available: u64, wanted: u64) -> Result<Arc<Recipe>, CodingError> {
         self.lost.get_or_insert_with(&(available, wanted), || {
             let indexes = |bits: u64| (0..self.k + self.m).filter(move |index| bits >> index & 1 != 0);
-            // Any k rows of the generator are independent.
-            let data = self.generator.select(indexes(available)).inverted();
-            let data = data.ok_or(CodingError::Shape { k: self.k, m: self.m })?;
-            let rows = self.generator.select(indexes(wanted)).times(&data);
+            // Any k rows of the generator are independent. Their inverse maps the available shards to the data shards,
+            // and the rows of the wanted shards map those to the result.
+            let inverse = self.generator.select(indexes(available)).inverted();
+            let inverse = inverse.ok_or(CodingError::Shape { k: self.k, m: self.m })?;
+            let rows = self.generator.select(indexes(wanted)).times(&inverse);
             let rows: Vec<_> = (0..wanted.count_ones() as usize).map(|row| rows.row(row)).collect();
             Ok(Arc::new(Recipe::new(&rows)))
         })

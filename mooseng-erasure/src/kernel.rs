@@ -125,8 +125,8 @@ impl Recipe {
         for from in (0..length).step_by(stretch) {
             let to = length.min(from + stretch);
             let mut slices = [&[][..]; DATA_MAX];
-            for (slices, input) in slices.iter_mut().zip(inputs) {
-                *slices = &input[from..to];
+            for (slice, input) in slices.iter_mut().zip(inputs) {
+                *slice = &input[from..to];
             }
             let inputs = &slices[..inputs.len()];
             let mut outputs = outputs.iter_mut().map(|output| &mut output[from..to]);
@@ -163,12 +163,13 @@ fn pass<const ROWS: usize>(
         *blocks = input.as_chunks::<BLOCK>().0;
     }
     let blocks = &blocks[..inputs.len()];
-    let computed = match kernel {
+    let kernel_blocks = match kernel {
         Kernel::Scalar => 0,
         _ => blocks.first().map_or(0, |blocks| blocks.len()),
     };
     let output_blocks = outputs.each_mut().map(|output| output.as_chunks_mut::<BLOCK>().0);
-    // Only the first output can be a plain sum: when encoding, and when one shard is lost.
+    // An output whose factors are all 1 is a plain XOR, and needs no multiplication. Only the first output can be one:
+    // when encoding, and when one shard is lost.
     let plain = factors.iter().all(|factors| factors[0] == Factor::ONE);
     match kernel {
         #[cfg(target_arch = "x86_64")]
@@ -181,7 +182,7 @@ fn pass<const ROWS: usize>(
         Kernel::Neon => neon::combine(factors, blocks, output_blocks, plain, mode),
         _ => {}
     }
-    scalar::combine(factors, inputs, &mut outputs, computed * BLOCK, mode);
+    scalar::combine(factors, inputs, &mut outputs, kernel_blocks * BLOCK, mode);
 }
 
 /// Generates the loop for one CPU type. `load`, `store`, `zero`, `add` and `multiply` come from the invoking module.

@@ -83,15 +83,15 @@ pub fn compare(k: usize, m: usize, sketches: &[Sketch]) -> Result<Agreement, Cod
     let (data, parity) = sketches.split_at(k);
     let times = |factor: u8, sketch: [u8; LENGTH]| sketch.map(|byte| multiply(factor, byte));
     let add = |one: [u8; LENGTH], other: [u8; LENGTH]| std::array::from_fn(|at| one[at] ^ other[at]);
-    // Compute the syndrome of each parity shard.
-    let syndromes = |(row, parity): (usize, &Sketch)| {
+    // The syndrome of a parity shard is its sketch XOR the sketch that the data shards imply. It is zero if they agree.
+    let syndrome = |(row, parity): (usize, &Sketch)| {
         generator
             .row(row)
             .iter()
             .zip(data)
             .fold(parity.0, |sum, (factor, data)| add(sum, times(*factor, data.0)))
     };
-    let syndromes: Vec<[u8; LENGTH]> = (k..).zip(parity).map(syndromes).collect();
+    let syndromes: Vec<[u8; LENGTH]> = (k..).zip(parity).map(syndrome).collect();
     let mismatched: Vec<usize> = (0..m).filter(|row| syndromes[*row] != [0; LENGTH]).collect();
     Ok(match mismatched[..] {
         [] => Agreement::All,

@@ -48,7 +48,8 @@ impl Mounted {
         }
     }
 
-    /// Without the mount, pods would write to the node's own disk. A dead one still resolves the names in its cache.
+    /// Opens the node's shared mount, and fails if it is missing or dead. Without the mount, pods would write to the
+    /// node's own disk. A dead one needs its own check, because it still resolves the names in its cache.
     fn shared(path: &Path) -> Result<Self, Status> {
         match Self::ours(path)? {
             Some(mounted) if !mooseng_client::is_dead_mount(path) => Ok(mounted),
@@ -138,7 +139,7 @@ fn restrict(mount: &OwnedFd, Restrictions { read_only, no_exec }: Restrictions) 
 /// Unmounts and removes a target. That works during an outage, and after the end of the shared mount.
 pub(super) fn unpublish(target: &Path) -> Result<(), Status> {
     while Mounted::ours(target)?.is_some() {
-        // A query for the usage may be waiting in it.
+        // The unmount is lazy, because a query for the usage may be waiting in the mount and keep it busy.
         let detached = rustix::mount::unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
         detached.map_err(io::Error::from).during(format_args!("unmount {target:?}"))?;
         tracing::info!(?target, "unpublished a volume");

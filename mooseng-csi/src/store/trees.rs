@@ -54,7 +54,8 @@ impl Store {
         let attempt = || self.trees().remove_tree(path.as_bytes(), &());
         let kind = |error: &mooseng_tree::Error| error.downcast_ref::<io::Error>().map(io::Error::kind);
         let mut removed = attempt();
-        // Flags protect no file from the deletion of its disk either.
+        // Inode flags such as immutable must not keep a volume from being deleted, just as they would not keep a disk
+        // from it. Clear them and try again.
         if removed.as_ref().is_err_and(|error| kind(error) == Some(ErrorKind::PermissionDenied)) {
             self.walk(path, clear_flags).during(&action)?;
             removed = attempt();

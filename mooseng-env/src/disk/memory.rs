@@ -35,7 +35,7 @@ struct State {
     failing_syncs: bool,
     power_cuts: u64,
     syncs: u64,
-    /// The number of changes until the process is killed.
+    /// The number of changes until the process is killed: negative once it is dead, and `i64::MAX` for never.
     left: i64,
     /// Whether a write-back failure is unreported.
     failed_writebacks: bool,
@@ -108,6 +108,7 @@ impl MemoryDisk {
         state.left
     }
 
+    /// Counts a change, and fails if the process dies in it or is dead already.
     fn pass(&self) -> io::Result<()> {
         if self.spend() < 0 { Err(io::Error::other("the process is dead")) } else { Ok(()) }
     }
