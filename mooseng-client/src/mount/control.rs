@@ -1,4 +1,4 @@
-//! Syncs and unmounts a mount from another process. The daemon's side is `fuse/control.rs`.
+//! Syncs and unmounts a mount from another process. The daemon's side is `fuse/requests/control.rs`.
 //!
 //! Opening a directory makes the kernel ask for its permissions, which needs the masters. `O_PATH` descriptors do not, so
 //! a mount without open files and unsaved data is unmounted even in an outage.
@@ -176,9 +176,14 @@ pub fn mount_points() -> Result<Vec<PathBuf>> {
     let mut devices = std::collections::BTreeSet::new();
     let is_on_top =
         |entry: &mount_table::Entry| entries.iter().rfind(|other| other.point == entry.point) == Some(entry);
-    let ours =
-        entries.iter().filter(|entry| entry.is_mooseng && is_on_top(entry) && devices.insert(&entry.device));
-    Ok(ours.map(|entry| entry.point.clone()).collect())
+    let mut points = Vec::new();
+    for entry in entries.iter().filter(|entry| entry.is_mooseng && is_on_top(entry)) {
+        let is_new_device = devices.insert(&entry.device);
+        if is_new_device {
+            points.push(entry.point.clone());
+        }
+    }
+    Ok(points)
 }
 
 /// The canonical form of `path`, and its mount point.

@@ -47,7 +47,8 @@ impl Source for Monitor {
         for (kind, latency) in self.calls.latencies() {
             samples.set(&DURATION, &[kind], latency.value());
         }
-        samples.set(&IN_PROGRESS, &[], self.calls.counts().1);
+        let (_, in_progress) = self.calls.counts();
+        samples.set(&IN_PROGRESS, &[], in_progress);
         samples.set(&READ, &[], rpc.moved.received);
         samples.set(&WRITTEN, &[], rpc.moved.sent);
         samples.set(&ZERO_COPY, &["short_circuit"], rpc.moved.shortcut);

@@ -17,6 +17,7 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (masters, path) = text.split_once(":/").unwrap_or_else(|| match text.strip_suffix(':') {
+            // `MASTERS:` names the root, but a trailing `::` belongs to an IPv6 address.
             Some(masters) if !masters.ends_with(':') => (masters, ""),
             _ => (text, ""),
         });
@@ -40,8 +41,9 @@ impl Source {
         self.text.clone()
     }
 
-    /// Finds the directory to mount, from the root of the export if there is one. Symbolic links are not followed: their targets depend on the mount point.
-    /// The directories that lead to a junction come from the cell map, so they need no leader.
+    /// Finds the directory to mount, from the root of the export if there is one. Symbolic links are not followed:
+    /// their targets depend on the mount point. The directories that lead to a junction come from the cell map, so they
+    /// need no leader.
     pub(super) fn resolve(&self, namespace: &Namespace) -> anyhow::Result<InodeId> {
         let mut directory = namespace.root().context("find the cell of the export")?;
         let mut path = String::new();

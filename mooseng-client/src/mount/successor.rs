@@ -72,6 +72,7 @@ pub(super) fn run(
     server.start(
         session,
         device.as_fd(),
+        // The supervisor sends a text only after a crash or a failed upgrade.
         if message.text.is_empty() { format!("{UPGRADED}{version}") } else { message.text },
     )?;
     tracing::info!(version, "took over the mount");
@@ -96,21 +97,24 @@ fn reconnect(
     };
     let mut outcome = attempt();
     let mut logged = String::new();
-    let mut has_read = false;
+    let mut has_refused = false;
     while let Err(error) = &outcome {
         let programs_wait = match error {
             ClientError::GaveUp { .. } => clock.monotonic() < Duration::from_millis(options.config.retry_ms),
             ClientError::Denied { .. } | ClientError::Rejected { .. } => false,
             _ => break,
         };
-        if std::mem::replace(&mut logged, error.to_string()) != logged {
+        let text = error.to_string();
+        if text != logged {
+            logged = text;
             tracing::warn!(%error, "failed to continue the session; trying again");
         }
         let refuses = !programs_wait && setup.protocol.can_resend;
-        has_read |= refuses;
+        has_refused |= refuses;
         outcome = if refuses { stand_in.refuse_during(error, retry)? } else { retry() };
     }
-    if has_read {
+    // The stand-in has read some requests without answering them, so the kernel must send those again.
+    if has_refused {
         setup.protocol.requeue(device)?;
     }
     Ok(outcome?)

@@ -66,8 +66,9 @@ struct Supervisor {
     upgrade: Upgrade,
     /// Workers that have yet to be waited for.
     ended: Vec<Worker>,
-    /// The setup, and the device followed by the files of the ledger, if there is one.
+    /// The encoded `Setup` for later workers. Empty until the first has mounted the file system.
     setup: Vec<u8>,
+    /// The FUSE device, followed by the files of the ledger if there is one.
     files: Vec<OwnedFd>,
     is_serving: bool,
     /// When the worker had saved everything for its successor.
@@ -107,7 +108,8 @@ pub(super) fn run(arguments: Vec<OsString>, detach: bool) -> Result<ExitCode> {
     };
     loop {
         supervisor.wait([&stops, &upgrades]);
-        // Its last messages precede its end.
+        // A worker's last messages precede its end. Checking for the end first ensures that all of them are handled
+        // below.
         let has_ended = supervisor.worker.has_ended();
         while let Some((message, files)) = supervisor.worker.receive() {
             supervisor.handle(message, files);
@@ -170,6 +172,7 @@ impl Supervisor {
     }
 
     fn is_unmounted(&self) -> bool {
+        // A poll for no events reports only errors, and the device has one once the file system is unmounted.
         let has_error = |device| {
             poll(&mut [PollFd::new(device, PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
         };
@@ -206,7 +209,8 @@ impl Supervisor {
                 .is_ok_and(|options| options.config.json_logs),
         );
         let mut files = files.into_iter();
-        // A mount that waits for its cluster reports again when it has reached it.
+        // A mount that waits for its cluster sends this message again when it has reached it, but must detach
+        // only once.
         let detached = if std::mem::take(&mut self.detach) { background::detach() } else { Ok(()) };
         if let Err(error) =
             files.next().map_or(Ok(()), |log| background::redirect_log(&log.into())).and(detached)

@@ -39,7 +39,7 @@ struct State {
     opening: BTreeMap<CellId, Arc<CellLink>>,
     /// When each call that waits for a cell to open began.
     waiting_since: Vec<Duration>,
-    /// The session timeouts and lost sessions of removed cells.
+    /// How many sessions of removed cells had timed out, and how many were lost.
     retired_failures: (u64, u64),
     hook: Option<OpenHook>,
     /// Why data of a removed cell was lost, until a sync reports it.
@@ -118,7 +118,8 @@ fn lists(cell: &Cell, address: &str) -> bool {
     cell.masters.iter().any(|master| master.address == address)
 }
 
-/// Whether a cell's listed addresses may not lead to its leader. Otherwise, aliases would only double the connections.
+/// Whether a cell's listed addresses may not lead to its leader, so that the aliases (the configured addresses that the
+/// map lacks) should be tried too. Otherwise they would only double the connections.
 fn needs_aliases(client: &Client, cell: &Cell) -> bool {
     let masters = &client.masters;
     !lists(cell, &masters.leader().0)
@@ -280,7 +281,7 @@ impl Namespace {
                 continue;
             }
             client.masters.cell().mark_removed();
-            // Otherwise `close` has the client.
+            // A namespace that is closing has taken all its clients already, and closes this one itself.
             if !self.clients.is_closing() {
                 self.clients.open.write().remove(&client.cell());
                 state.retired_failures = add_failures(state.retired_failures, &client);

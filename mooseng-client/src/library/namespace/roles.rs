@@ -24,6 +24,7 @@ pub(crate) type PageWriter = Box<dyn Fn(CellId) + Send + Sync>;
 /// The parts of a namespace that serve switches.
 pub(super) struct Roles {
     namespace: Weak<Namespace>,
+    /// When the last completed reading of the map for `refresh_roles` began. `i64::MIN` before the first.
     refreshed_ms: AtomicI64,
     page_writer: std::sync::OnceLock<PageWriter>,
 }
@@ -49,6 +50,8 @@ impl Namespace {
     /// Returns what the locks of a cell are worth, by the map that also routes requests.
     pub(crate) fn cell_role(&self, cell: CellId) -> CellRole {
         let map = self.map();
+        // `None` is a cell without a primary, such as the root cell. No switch replaces it, so its generation is
+        // constant.
         match map.junction_of(cell).and_then(|junction| Some((junction, junction.primary?))) {
             None if cell != CellId::ROOT && map.cell(cell).is_none() => CellRole::Superseded,
             None => CellRole::Serving(1),

@@ -101,10 +101,11 @@ impl Namespace {
 
     /// Opens a cell in the background, unless it is open.
     fn open_soon(self: &Arc<Self>, cell: CellId, attempt: fn(&Weak<Self>, &Watcher, CellId)) {
-        if self.open_client(cell).is_some()
-            || self.clients.is_closing()
-            || !self.watcher.state.lock().opening.insert(cell)
-        {
+        if self.open_client(cell).is_some() || self.clients.is_closing() {
+            return;
+        }
+        let has_thread = !self.watcher.state.lock().opening.insert(cell);
+        if has_thread {
             return;
         }
         let weak = Arc::downgrade(self);
@@ -132,10 +133,11 @@ fn follow_map(namespace: &Weak<Namespace>, watcher: &Watcher) {
             return;
         };
         if namespace.resources.identity.throttle.is_limited() {
-            // Its leader divides a limit among the clients of all cells.
+            // The root cell's leader divides a rate limit among the clients of all cells, so it needs a session.
             namespace.open_soon(CellId::ROOT, keep_opening);
         }
-        // The first cell may have been created while this client was idle, and be usable without the root cell.
+        // Without cells, the map is read only on request, or while the root cell does not answer: the first cell may
+        // have been created while this client was idle, and be usable without the root cell.
         let is_stalled = |root: Arc<Client>| root.masters.longest_wait() >= MAP_INTERVAL;
         if !is_due
             && !namespace.map().has_cells()

@@ -113,7 +113,8 @@ impl AccessTimeWriter {
         {
             return Ok(());
         }
-        // A thread that has sent a change waits for its reply, however long that takes.
+        // A thread that has sent a change waits for its reply, however long that takes. Another thread therefore sends
+        // the times, so that this one can give up in an outage.
         let this = Arc::clone(self);
         let (done, outcome) = sync_channel(1);
         if !self.cleaners.try_submit(move || drop(done.send(this.send()))) {

@@ -121,8 +121,11 @@ impl AttrReader {
 
     /// Like `revalidate`, with the reason for a failure.
     pub(crate) fn try_revalidate(&self, inode: &Inode) -> Result<()> {
+        // `None` means that the file needs no revalidation.
         let changes = self.inodes.opens().changes(inode.id);
         let Some(changes) = changes else { return Ok(()) };
+        // A local change in flight may hide another client's change from this reply. If there is one before or after
+        // the request, the file stays due for revalidation.
         let may_hide = || inode.lock().file.may_hide_changes();
         let may_have_hidden = may_hide();
         let result = self.fetch_attr(inode.id);

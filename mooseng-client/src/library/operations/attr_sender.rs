@@ -54,7 +54,8 @@ impl AttrSender {
         let sent = MasterClient::passing(Needs::File(loaded.id), || self.set_attributes(loaded.id, change));
         let mut core = loaded.lock();
         // A refused change is not retried, because it would be refused again.
-        core.attrs.end(!matches!(&sent, Err(error) if !matches!(error, ClientError::Refused(_))));
+        let is_done = matches!(&sent, Ok(_) | Err(ClientError::Refused(_)));
+        core.attrs.end(is_done);
         loaded.wake();
         match sent {
             Ok((attr, requested_at)) => {

@@ -94,7 +94,8 @@ impl AttrWriter {
             return loaded.lock().visible().ok_or_else(|| FsError::Stale.into());
         }
         if let Some(size) = change.size {
-            // The truncation would discard the buffered data that gives such a lease its commit.
+            // The masters doubt a chunk's holes if its write lease ends without a commit. The truncation could discard
+            // the buffered data that leads to that commit, so the data is committed first.
             if size > 0 && seek::has_holes_under_lease(&loaded.lock().file) {
                 self.executor.flush_and_commit(&loaded, Durability::Visible)?;
             }
@@ -239,6 +240,7 @@ impl AttrWriter {
         let begun = self.meta_cache.stamp();
         let changed = change();
         self.meta_cache.changed(inode, changed.as_ref().ok(), begun);
+        // The result is not needed, but the call passes the new attributes to the file's local state.
         self.inodes.visible(changed?.attr, begun.stamp);
         Ok(())
     }

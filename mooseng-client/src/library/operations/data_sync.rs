@@ -72,7 +72,7 @@ impl DataSync {
         if let Some(flush) = flush {
             self.executor.run_flush(inode, flush, WaitLimit::Call)?;
             let mut core = inode.lock();
-            // The delegation is read under the table's lock, so that a later recall finds the file there.
+            // The delegation is read under the lock of `deferred_commits`, so that a later recall finds the file there.
             let defer = || core.file.defer_commit(self.file_delegation(inode.id).map(|(held, _)| held));
             if self.deferred_commits.enter().defer(inode.id, self.clock.monotonic(), defer) {
                 return Ok(());

@@ -273,6 +273,8 @@ impl Executor {
         let visible = loaded.lock().visible();
         // Evaluated for each attempt, because the session may lapse while the request waits.
         let expected = || loaded.lock().file.expected_version();
+        // Content version 0 is a new file. Its first content is sent as that of a small file, together with its
+        // attributes.
         let done = match visible
             .filter(|visible| visible.content_version == 0 && self.masters.supports_deferred_changes())
         {

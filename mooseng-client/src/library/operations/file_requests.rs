@@ -87,7 +87,8 @@ impl FileRequests {
             {
                 Ok(vec![CONFINED])
             }
-            // The error keeps only the text of a `CallError`.
+            // The error keeps only the text of the `CallError`, so that text must tell a request that no client may
+            // send from other rejections.
             Err(ClientError::Rejected { message, .. }) => Ok(match message.strip_prefix("rejected: ") {
                 None if message.starts_with("a client must not send") => {
                     vec![if self.admission.is_confined() { CONFINED } else { FORBIDDEN }]

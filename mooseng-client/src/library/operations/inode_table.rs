@@ -36,7 +36,7 @@ pub(crate) struct InodeTable {
     files: Mutex<HashMap<InodeId, Arc<Inode>>>,
     /// Write-back errors of evicted files; locked after a file.
     kept_losses: Mutex<KeptLosses>,
-    /// The versions of evicted files' pages, and the number of sessions that were lost before.
+    /// The versions of evicted files' pages, and the count of lost sessions under which they were recorded.
     remembered: Mutex<(BTreeMap<InodeId, PageVersion>, u64)>,
     context: Arc<InodeContext>,
     write_budget: Arc<SharedBudget>,
@@ -212,9 +212,10 @@ impl InodeTable {
 
     /// Locks the versions of evicted files' pages. They end with their session, because restored masters repeat versions.
     fn page_versions(&self) -> MappedMutexGuard<'_, BTreeMap<InodeId, PageVersion>> {
-        MutexGuard::map(self.remembered.lock(), |(versions, lost)| {
-            let now = self.masters.sessions_lost();
-            if std::mem::replace(lost, now) != now {
+        MutexGuard::map(self.remembered.lock(), |(versions, known_lost)| {
+            let lost = self.masters.sessions_lost();
+            if *known_lost != lost {
+                *known_lost = lost;
                 versions.clear();
             }
             versions
@@ -249,7 +250,8 @@ impl InodeTable {
     /// an earlier result.
     pub(crate) fn visible(&self, attr: Attributes, requested_at: u64) -> Attributes {
         let Some(inode) = self.get(attr.inode) else { return attr };
-        // The leader pushes the ranges of a watched file. The change stays pending in case it stops.
+        // For a watched file the leader pushes the changed ranges, so not all pages need to be dropped. The note of
+        // another client's change is then left in the file, in case the leader stops pushing.
         let is_watched = self.opens().is_watched(attr.inode);
         let mut core = inode.lock();
         let access = |attr: &Attributes| (attr.mode, attr.uid, attr.gid);

@@ -177,40 +177,43 @@ impl Names {
         })
     }
 
+    /// Queues the removal of a name under a delegation if possible, and otherwise sends it with `remove`. Without
+    /// `admitted` the cell is a mirror, whose leader must decide.
     fn remove(
         &self,
         parent: InodeId,
         name: &FileName,
         order: RemoveOrder,
         remover: Option<u32>,
-        change: Option<Admitted<'_>>,
+        admitted: Option<Admitted<'_>>,
         remove: impl FnOnce() -> Result<Option<PostOpAttrs<Attributes>>>,
     ) -> Result<()> {
         let is_directory = order == RemoveOrder::Directory;
+        // The flush of closed files leaves out the file that is being removed.
         let unflushed = if is_directory { None } else { self.cached_target(parent, name) };
-        let queue = |of| {
-            self.are_cached_as_visible([of; 2])
+        let queue = |target| {
+            self.are_cached_as_visible([target; 2])
                 && self.may_remove_cached(parent, name, remover)
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
         };
-        let mut of = None;
+        let mut target = None;
         let mut _removal = None;
         for step in order.steps() {
             match step {
                 RemoveStep::FlushClosed => self.closed_files.flush_closed(unflushed)?,
                 RemoveStep::ReportOpens => {
-                    of = self.cached_target(parent, name);
-                    _removal = Some(self.begin_removal(of)?);
+                    target = self.cached_target(parent, name);
+                    _removal = Some(self.begin_removal(target)?);
                 }
                 RemoveStep::Queue => {
-                    let may_queue = change.is_some() && self.admission.may_defer_changes();
-                    if may_queue && (queue(of) || self.attr_sender.request_delegation(parent)? && queue(of)) {
+                    let may_queue = admitted.is_some() && self.admission.may_defer_changes();
+                    if may_queue && (queue(target) || self.attr_sender.request_delegation(parent)? && queue(target)) {
                         return Ok(());
                     }
                 }
             }
         }
-        let directory = match of {
+        let directory = match target {
             Some(inode) if is_directory => self.inodes.cached_attr(inode),
             _ => None,
         };
@@ -261,8 +264,8 @@ impl Names {
         })
     }
 
-    /// Prepares to remove a name of this object. Local opens of it that the masters do not know are reported first,
-    /// because this may be its last name. If that fails, the name must stay.
+    /// Prepares to remove a name of this object, or with `None` of an unknown one. Local opens of it that the masters
+    /// do not know are reported first, because this may be its last name. If that fails, the name must stay.
     fn begin_removal(&self, of: Option<InodeId>) -> Result<Removal<'_>> {
         let unreported = self.inodes.opens().begin_removal(of);
         let removal = Removal(&self.inodes);
@@ -300,32 +303,33 @@ impl Names {
             true => RenameOrder::Queueable { is_ordered: self.closed_files.are_closed_ordered() },
             false => RenameOrder::AtMasters,
         };
+        // `moved` and `existing` are the objects at the old name and at the new one, as far as the cache knows them.
         let mut moved = None;
-        let mut there = None;
+        let mut existing = None;
         let mut _removal = None;
         for step in order.steps() {
             match step {
                 RenameStep::QueueBehindContents => {
-                    let [moved, there] = targets();
+                    let [moved, existing] = targets();
                     let may_replace = match moved {
-                        Some(moved) if there.is_some() && mode == RenameMode::Replace => {
+                        Some(moved) if existing.is_some() && mode == RenameMode::Replace => {
                             self.closed_files.secure_content(moved)?
                         }
                         _ => false,
                     };
-                    let _removal = self.begin_removal(there)?;
-                    if queue([moved, there], may_replace) {
+                    let _removal = self.begin_removal(existing)?;
+                    if queue([moved, existing], may_replace) {
                         return Ok(());
                     }
                 }
                 RenameStep::FlushClosed => self.closed_files.flush_closed(None)?,
                 RenameStep::SecureReplacement => self.secure_replacement(from, to, mode)?,
                 RenameStep::ReportOpens => {
-                    [moved, there] = targets();
-                    _removal = Some(self.begin_removal(there)?);
+                    [moved, existing] = targets();
+                    _removal = Some(self.begin_removal(existing)?);
                 }
                 RenameStep::Queue => {
-                    if queue([moved, there], mode == RenameMode::Replace) {
+                    if queue([moved, existing], mode == RenameMode::Replace) {
                         return Ok(());
                     }
                 }
@@ -337,7 +341,7 @@ impl Names {
                 None => self.masters.namespace().rename(from, to, mode, remover)?,
             };
             let old_name = match mode {
-                RenameMode::Exchange => OldName::Exchanged(there),
+                RenameMode::Exchange => OldName::Exchanged(existing),
                 _ if whiteout.is_some() => OldName::Whiteout,
                 _ => OldName::Removed,
             };

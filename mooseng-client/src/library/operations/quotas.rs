@@ -1,4 +1,6 @@
 //! Spends credit before a change is accepted, so that a quota never refuses its write-back.
+//!
+//! *Credit* is a share of an account's remaining quota that the masters have granted to this client.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -44,12 +46,16 @@ pub(crate) struct Quotas {
 
 /// Spent credit. The caller keeps it until its change is buffered or applied, and spends no other meanwhile.
 #[must_use]
-pub(crate) struct Spent<'a>(&'a MasterClient, Vec<Account>);
+pub(crate) struct Spent<'a> {
+    masters: &'a MasterClient,
+    /// The accounts that were debited. Empty if no quota applies.
+    accounts: Vec<Account>,
+}
 
 impl Drop for Spent<'_> {
     fn drop(&mut self) {
-        if !self.1.is_empty() {
-            self.0.credits.lock().end_spending(&self.1);
+        if !self.accounts.is_empty() {
+            self.masters.credits.lock().end_spending(&self.accounts);
         }
     }
 }
@@ -62,7 +68,7 @@ fn is_prepaid(attr: &Attributes) -> bool {
     attr.nlink == 0 && attr.rdev == PREPAID
 }
 
-/// The accounts of a change, and what it adds to them.
+/// The accounts of a change, and what it adds to them. `None` if the change needs no credit.
 type Demand = Option<(Vec<Account>, Need)>;
 
 /// Returns what an object adds to an account that gets it.
@@ -97,6 +103,7 @@ impl Quotas {
         summary.has_directories || summary.has_owners
     }
 
+    /// Returns the accounts of the directory quotas that apply to an object.
     fn tree(&self, inode: InodeId) -> Result<Tree> {
         let summary = self.masters.credits.lock().summary();
         if let Some(tree) = self.masters.credits.lock().tree(inode) {
@@ -238,7 +245,8 @@ impl Quotas {
         })
     }
 
-    /// `demand` gives the accounts and the amount, which may change during a wait.
+    /// Spends credit, and asks or waits for it if necessary. `demand` gives the accounts and the amount, which may
+    /// change during a wait.
     fn spend(&self, inode: InodeId, demand: impl Fn() -> Result<Demand>) -> Result<Spent<'_>> {
         let mut returned = Vec::new();
         let mut short_since = None;
@@ -248,13 +256,14 @@ impl Quotas {
         {
             let spending = self.masters.credits.lock().spend(accounts, need, self.clock.monotonic());
             match spending {
-                Spending::Spent(accounts) => return Ok(Spent(&self.masters, accounts)),
+                Spending::Spent(accounts) => return Ok(Spent { masters: &self.masters, accounts }),
                 Spending::Wait => {}
                 Spending::Lacks(account, lack) => {
                     if self.replenish(account, inode, lack, &mut returned)? {
                         continue;
                     }
-                    // A holder that is gone has lapsed by then, so the credit stands for data that is stalled.
+                    // Other sessions hold the credit. After two session timeouts, one whose client is gone has lapsed,
+                    // so the credit that is still held belongs to data whose write-back is stalled.
                     let now = self.clock.monotonic();
                     if now > *short_since.get_or_insert(now) + 2 * self.masters.session().timeout {
                         return Err(FsError::QuotaExceeded.into());
@@ -264,7 +273,7 @@ impl Quotas {
             self.pause(pause)?;
             pause = PAUSE_MAX.min(pause * 3 / 2);
         }
-        Ok(Spent(&self.masters, Vec::new()))
+        Ok(Spent { masters: &self.masters, accounts: Vec::new() })
     }
 
     fn pause(&self, longest: Duration) -> Result<()> {
@@ -284,6 +293,7 @@ impl Quotas {
     ) -> Result<bool> {
         let summary = self.masters.credits.lock().summary();
         let granted = self.masters.quotas().take_credit(account, inode, lack);
+        // A grant of zero means that sessions hold the rest, unless the request only asked which bytes are counted.
         let is_short = matches!(granted, Ok((Some(Amount::ZERO), None)));
         if is_short && !returned.contains(&account) {
             returned.push(account);

@@ -28,6 +28,7 @@ impl CellFs {
         self.check_change(ids, inode, &mut change, is_open)?;
         let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..SetAttr::default() };
         let flags = self.known_flags(inode);
+        // An append-only object allows a touch and an empty change, and an immutable one allows nothing.
         let only_adds = change == touch || change == SetAttr::default();
         if only_adds { flags.check_mutable() } else { flags.check_unrestricted() }?;
         if let Some(cause) = cause {
@@ -42,7 +43,8 @@ impl CellFs {
         } else if change.size.is_some()
             && let Some(loaded) = self.client.inodes.get(inode)
         {
-            // After one write, the kernel assumes that the file has none, even if another client has set them since.
+            // After one write, the kernel assumes that the file has no capabilities, even if another client has set
+            // some since.
             self.client.attr_writer.remove_capabilities_on_write(&loaded)?;
         }
         // An empty change still asks for the attributes.

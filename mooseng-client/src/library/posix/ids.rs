@@ -52,7 +52,7 @@ pub(crate) struct Capabilities {
 pub(crate) enum Privilege {
     None,
     Full,
-    /// It has some capabilities, has them in another user namespace, or is hidden.
+    /// It has only some capabilities, has them in another user namespace, or does not show in `/proc`.
     Unknown,
 }
 
@@ -160,7 +160,8 @@ impl<'a> Ids<'a> {
         caller
     }
 
-    /// Without `/proc`, root has all capabilities and a caller has only its primary group.
+    /// Returns the caller's groups and capabilities. Without `/proc`, root has all capabilities and a caller has only
+    /// its primary group.
     pub(crate) fn capabilities(self) -> Capabilities {
         let status = if self.is_declared() || self.squash == Squash::All {
             String::new()
@@ -168,11 +169,11 @@ impl<'a> Ids<'a> {
             status(self.thread)
         };
         let is_root = self.uid == Some(0);
-        let is_local = || match user_namespace::is_own(self.thread) {
+        let are_honoured = || match user_namespace::is_own(self.thread) {
             Some(is_own) => is_own && (is_root || self.squash == Squash::None),
             None => is_root,
         };
-        let capabilities = mask(&status, "CapEff:").map(|mask| if is_local() { mask } else { 0 });
+        let capabilities = mask(&status, "CapEff:").map(|mask| if are_honoured() { mask } else { 0 });
         let has = |capability: u32| capabilities.map_or(is_root, |mask| mask >> capability & 1 == 1);
         let groups = field(&status, "Groups:").unwrap_or_default().split_whitespace();
         let declared = if self.squash == Squash::All { None } else { self.declared };

@@ -23,7 +23,8 @@ impl Outage {
         self.0.lock().insert(cell, now);
     }
 
-    /// Whether no leader has confirmed the session since. The last confirmation was `silence` ago.
+    /// Whether a query has waited in vain for the cell's leader, and no leader has confirmed the session since. The
+    /// last confirmation was `silence` ago.
     fn continues(&self, cell: CellId, now: Duration, silence: Duration) -> bool {
         self.0.lock().get(&cell).is_some_and(|begun| now.saturating_sub(silence) < *begun)
     }
@@ -35,7 +36,7 @@ impl Outage {
             && (cell == CellId::ROOT || namespace.map().is_silent(cell, now))
     }
 
-    /// Repeats `attempt` under a time limit, until it gets an answer or the cell is lost.
+    /// Repeats `attempt` under a time limit, until it returns `true` for an answer or the cell is lost.
     pub(crate) fn ask_leader(
         &self,
         namespace: &Namespace,
@@ -54,6 +55,7 @@ impl Outage {
                 return LeaderOutcome::Finished;
             }
             let waited = now().saturating_sub(begun);
+            // The attempt has failed before its time limit, or the leader has been silent throughout.
             if waited < patience || leader_silence(namespace, cell) >= waited {
                 tracing::debug!(%cell, "the cell does not answer; the cell map may answer instead");
                 self.begin(cell, now());

@@ -54,7 +54,8 @@ impl Attempt<'_> {
         require(is_safe || procfs::protection("hardlinks") == 0, FsError::NotPermitted)
     }
 
-    /// The masters also allow what a kernel does in the course of a write. A program's own call gets no such exemption.
+    /// Checks a change of attributes, and returns the change that is allowed. The masters also allow what a kernel does
+    /// in the course of a write. A program's own call gets no such exemption, so the checks here are stricter.
     fn set_attr(self, change: &SetAttr, is_open: bool) -> Result<SetAttr> {
         let sets_as_owner = change.mode.is_some() || matches!(change.mtime, Some(SetTime::At(_)));
         let is_owner = self.actor.has_uid(self.attr.uid);
@@ -78,8 +79,9 @@ impl Attempt<'_> {
 }
 
 impl Ids<'_> {
-    /// Runs `judge` for the caller. The kernel has checked a thread whose ids are unchanged, so that only the
-    /// masters' rule remains. Its check also stands for a user with unknown groups, if gid 0 gives no rights here.
+    /// Runs `judge` for the caller. If squash has left a thread's ids unchanged, the kernel has checked them. Only the
+    /// masters' rule then remains, which is judged for `Actor::AnyUser`. The same holds if only the gid was squashed
+    /// and the thread's groups are unknown, unless the object gives rights to root or its group.
     fn as_actor<T>(self, attr: &Attributes, acl: Option<&Acl>, judge: impl FnOnce(Actor<'_>) -> T) -> T {
         let names_root =
             || attr.gid == 0 || acl.is_some_and(|acl| acl.names(Accessor { uid: 0, groups: &[0] }));

@@ -83,7 +83,7 @@ fn cleared_bits(attr: &Attributes, cause: Cause, uid: Option<u32>, caller: &Capa
             attr.kind != FileKind::Directory && (uid == Some(attr.uid) || caller.acts_as_owner)
         }
     };
-    // Without group execute permission the bit grants nothing, and a caller that could set it keeps it.
+    // Without group execute permission set-group-ID grants nothing, so it stays for a caller that could set it.
     let may_set_gid =
         caller.groups.contains(&attr.gid) || caller.acts_as_member && cause != Cause::UnprivilegedWrite;
     match (applies, attr.mode & GROUP_EXECUTE == 0 && may_set_gid) {

@@ -27,7 +27,8 @@ fn judge_open(
         Privilege::Full => Ok(()),
         Privilege::None if permits(who.groups) => Ok(()),
         Privilege::None => Err(FsError::AccessDenied),
-        // An unknown group may have fewer rights than others have.
+        // The caller may be in groups that are not known here, and a group may have fewer rights than others have. The
+        // access is certain only for the owner, or if there is no ACL and the file's group would be permitted too.
         Privilege::Unknown
             if permits(who.groups) && (who.uid == attr.uid || acl.is_none() && permits(&member)) =>
         {
@@ -183,6 +184,8 @@ impl CellFs {
         change: impl Fn(Option<u32>) -> Result<()>,
     ) -> Result<()> {
         let remover = ids.uid.filter(|uid| *uid != 0 && names.iter().any(|name| self.may_be_sticky(name.0)));
+        // The masters know no capabilities, so a change that they refuse is repeated without the user if the caller is
+        // privileged.
         match change(remover) {
             Err(error) if error.is(FsError::NotPermitted) && remover.is_some() && !ids.is_user_mapped => {}
             changed => return changed,

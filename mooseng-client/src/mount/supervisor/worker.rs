@@ -99,6 +99,7 @@ impl Worker {
     /// A thread that invalidates a name or a page may wait in the kernel for a program, which waits for the successor.
     /// Until then a killed process has no exit status, and its descriptors stay open.
     pub(super) fn has_ended(&mut self) -> bool {
+        // In `/proc`, `Z` is a zombie, `R` a running thread, and `S` one in a sleep that a signal ends.
         self.status().is_some()
             || self.id_in_proc.and_then(procfs::state) == Some('Z')
                 && self.are_all_threads(|state| !matches!(state, 'R' | 'S'))
@@ -106,6 +107,7 @@ impl Worker {
 
     /// Kills a worker that has been stopping itself for this long, unless a thread may still be reading a request.
     pub(super) fn kill_if_stopped(&mut self, waited: Duration) {
+        // In `/proc`, `T` is a stopped thread, and `D` one in an uninterruptible sleep.
         let is_stopped = |state| state == 'T' || state == 'D' && waited >= BLOCKED_AFTER;
         if waited >= STOP_MAX || self.are_all_threads(is_stopped) {
             self.signal(Signal::KILL);

@@ -45,8 +45,8 @@ impl OpTime {
     }
 }
 
-/// Whether a directory is a junction or about to become one, and so accepts no entries. Other pinned directories are
-/// never empty.
+/// Whether a directory is a junction or about to become one, and so accepts no entries. An empty pinned directory is
+/// about to become one, because other pinned directories are never empty.
 fn is_junction(attr: &Attributes) -> bool {
     attr.flags().has(InodeFlags::JUNCTION) || (attr.flags().has(InodeFlags::PINNED) && attr.size == 0)
 }
@@ -117,11 +117,11 @@ impl MetaCache {
     ) -> Option<Attributes> {
         let LookupResult::Found(known) = self.resolve(place.0, place.1.as_bytes(), now) else { return None };
         let CachedAttr { attr, .. } = known;
-        let is_right = known.is_leased()
+        let is_removable = known.is_leased()
             && !attr.flags().has(InodeFlags::RESTRICTIONS | InodeFlags::PINNED | InodeFlags::SNAPSHOT)
             && (attr.kind == FileKind::Directory) == is_directory
             && (is_directory || attr.nlink == 1);
-        is_right.then_some(attr)
+        is_removable.then_some(attr)
     }
 
     /// Caches an object's attributes after a delegated operation.
@@ -145,6 +145,7 @@ impl MetaCache {
         let Some(object) = self.objects.get_mut(&directory.inode) else { return };
         let known = object.directory.get_or_insert_default();
         known.in_order = None;
+        // A fully cached directory needs no negative entry: a name that it lacks is absent.
         if known.listed == Listed::Complete && target == Target::Nowhere {
             self.entry_count -= usize::from(known.names.remove(name.as_bytes()).is_some());
         } else {
@@ -239,6 +240,7 @@ impl MetaCache {
         }
         let timestamp = when.timestamp(&[old, new, moved, replaced.unwrap_or(moved)]);
         self.put_local_name(old.without_entry(moved.kind, timestamp), from.1, Target::Nowhere, when.asked);
+        // Within one directory, the step above has just changed the attributes, so they are read again.
         let new = if from.0 == to.0 { self.delegated_dir(to.0, when)? } else { new };
         let new = if replaced.is_some() { new.without_entry(moved.kind, timestamp) } else { new };
         self.put_local_name(new.with_entry(moved.kind, timestamp), to.1, Target::To(moved.inode), when.asked);

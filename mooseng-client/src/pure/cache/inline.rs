@@ -52,6 +52,7 @@ impl CachedContent {
 pub(crate) struct Contents {
     kept: HashMap<InodeId, CachedContent>,
     bytes: u64,
+    /// The credits that reads have earned, and that prefetched contents have not spent yet.
     earned: u32,
     /// The files of the groups that are being fetched, and until when readers wait for each.
     pending: HashMap<InodeId, (Known, Duration)>,
@@ -67,6 +68,7 @@ impl Contents {
     /// Caches a prefetched content, with the `data` of its chunk if that was read.
     pub(crate) fn keep(&mut self, content: Content, data: Option<Bytes>, now: Duration) {
         let attr = content.0.attr;
+        // Only a content without `data` spends a credit. The data of a chunk is paid from the credit of `neighbours`.
         self.earned = self.earned.saturating_sub(data.is_none().into());
         let earlier = self.remove(attr.inode).filter(|kept| kept.is_of(&attr)).and_then(|kept| kept.data);
         if self.bytes < BYTES_MAX {

@@ -14,7 +14,7 @@ use crate::pure::lease::Buffered;
 /// How long new files count as contended after the recall of one.
 const CONTENDED_FOR: Duration = Duration::from_secs(10);
 
-/// The new files that are remembered for that.
+/// How many of the latest new files are remembered, so that their recall is recognised.
 const KEPT_MAX: usize = 64;
 
 /// Notices that other clients use this one's new files at once.
@@ -95,8 +95,13 @@ impl MetaCache {
         }
         // Keep an entry for each name, so that a fully cached directory does not report it as absent.
         let unknown = CacheEntry { value: None, requested_at: stamp, until: Until::NEVER };
-        let was_known = |name: &&[u8]| directory.names.insert((*name).into(), unknown).is_some();
-        let known: Vec<&[u8]> = names.iter().map(|name| &name[..]).filter(was_known).collect();
+        let mut known: Vec<&[u8]> = Vec::new();
+        for name in names.iter().map(|name| &name[..]) {
+            let was_known = directory.names.insert(name.into(), unknown).is_some();
+            if was_known {
+                known.push(name);
+            }
+        }
         self.entry_count += names.len() - known.len();
         let last_reply_at = object.kernel_leased_at;
         if !last_reply_at.is_zero() {

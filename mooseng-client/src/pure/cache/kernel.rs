@@ -96,6 +96,7 @@ impl MetaCache {
         KernelLease { attributes, attributes_briefly, name }
     }
 
+    /// Records a kernel lease on an object if it is cached and `is_known` accepts it. Returns whether it did.
     fn grant_kernel_lease(
         &mut self,
         inode: InodeId,
@@ -106,6 +107,7 @@ impl MetaCache {
             return false;
         };
         self.kernel_leases += usize::from(object.kernel_leased_at.is_zero());
+        // Zero means that the object has no kernel lease, so the time must be above it.
         object.kernel_leased_at = now.max(Duration::from_nanos(1));
         true
     }
@@ -250,6 +252,7 @@ impl MetaCache {
     pub fn lapse(&mut self, now: Duration) {
         if self.kernel_leases > 0 && !self.are_leased(now) {
             self.new_epoch();
+            // Marking the cache as used has the new epoch reported to the masters soon.
             self.used = true;
         }
     }

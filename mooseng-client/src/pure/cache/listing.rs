@@ -61,6 +61,7 @@ impl Listing {
             return None;
         }
         let behind = self.entries.get(self.entries.partition_point(|listed| listed.cookie <= cookie)..)?;
+        // The page ends with the cookie of entry number `entries_max`, or takes the rest if there are fewer entries.
         let last = behind.get(..entries_max).and_then(<[_]>::last).map_or(u64::MAX, |last| last.cookie);
         let entry = |listed: &ListedEntry| DirEntry {
             inode: listed.inode,

@@ -48,9 +48,11 @@ struct Listed {
 #[derive(Debug, Default)]
 struct Directory {
     files: Vec<Listed>,
-    /// Indexes into `files`, sorted on demand.
+    /// Indexes into `files`, sorted on demand: in the order of the listing, by name, and by inode number.
     orders: [Vec<u32>; 3],
+    /// The index of the file that was read last.
     last_read: Option<usize>,
+    /// The number of the current pass through the directory. Reading a file a second time starts the next.
     pass: u32,
 }
 
@@ -101,9 +103,12 @@ impl Neighbours {
         let mut goal = Known::Data;
         let mut others = lacking(Known::Data);
         let bytes: u64 = others.iter().map(|other| other.size).sum();
+        // While the program still finds its data prefetched, the next group waits until it is large enough and
+        // affordable.
         if own == Known::Data && (others.len() < GROUP_FILES_MAX * 3 / 4 || bytes.min(SMALL_BYTES) > budget) {
             return None;
         }
+        // Without a walk, data is fetched only if the whole directory fits. Otherwise only locations are.
         if walk.is_none() && (directory.files.len() > GROUP_FILES_MAX || bytes > budget) {
             if own != Known::Nothing {
                 return None;
@@ -126,14 +131,15 @@ impl Neighbours {
 }
 
 impl Directory {
-    /// Returns the order in which the program walks, if any.
+    /// Records the read of the file with index `at`. Returns the order in which the program walks, if any: the one in
+    /// which this file follows the previous one most closely.
     fn record_read(&mut self, at: usize) -> Option<usize> {
         self.sort();
         self.pass = self.pass.max(self.files[at].unread_from);
         self.files[at].unread_from = self.pass.saturating_add(1);
         let last = self.files[self.last_read.replace(at)?].ranks;
-        let now = self.files[at].ranks;
-        let steps = (0..3).map(|order| (now[order].saturating_sub(last[order]) as usize, order));
+        let current = self.files[at].ranks;
+        let steps = (0..3).map(|order| (current[order].saturating_sub(last[order]) as usize, order));
         steps.filter(|(step, _)| (1..=STEP_MAX).contains(step)).min().map(|(_, order)| order)
     }
 

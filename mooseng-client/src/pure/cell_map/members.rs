@@ -31,11 +31,13 @@ impl CellMap {
                 return Some((junction, *id));
             }
             if own.is_some_and(|(_, cell)| cell.reported.is_none()) {
-                // It stands in until its first report shows whether it has the data.
+                // The region's own member has not reported yet. Nothing is settled, so it is used until its first
+                // report shows whether it has the data.
                 return None;
             }
             let at_ms = |cell: &Cell| cell.reported.map_or(i64::MIN, |report| report.at_ms);
             let newest = members().map(|(_, cell)| at_ms(cell)).max()?;
+            // Members whose reports are recent come first, and among them the nearest.
             let rank = |cell: &Cell| {
                 let nearest = cell.masters.iter().filter_map(|master| latency(&master.address)).min();
                 (newest.saturating_sub(at_ms(cell)) > REPORT_AGE_MAX_MS, nearest.unwrap_or(Duration::MAX))

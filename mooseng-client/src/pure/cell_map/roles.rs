@@ -63,7 +63,7 @@ impl CellMap {
         for (id, cell) in &mut self.cells {
             let own = cell.reported;
             let theirs = other.cells.get(id).and_then(|cell| cell.reported);
-            // Of two equal ones the last is chosen.
+            // Of two equal reports `max_by_key` chooses the last, which is this map's own.
             cell.reported =
                 theirs.into_iter().chain(cell.reported).max_by_key(|report| (report.position, report.at_ms));
             if cell.reported != own {
@@ -152,7 +152,8 @@ impl CellMap {
         self.junction_of(cell)?.primary.filter(|primary| *primary != cell)
     }
 
-    /// Compares two reports, so that a client that reaches no master gives up no cell.
+    /// Whether a cell's last report is much older than its primary's. The reports are compared with each other and not
+    /// with the clock, so that a client that reaches no master gives up no cell.
     fn is_lost(&self, cell: CellId) -> bool {
         let primary = self.source_of(cell).and_then(|primary| self.reported_at(primary));
         primary

@@ -22,7 +22,7 @@ impl File {
         self.take_attr(attr, request_stamp, reply_stamp, ReplyTo::OtherRequest);
     }
 
-    /// Like `apply_attr`, with the content that an open or a locate returned.
+    /// Like `apply_attributes`, with the content that an open or a locate returned.
     pub(crate) fn apply_content(&mut self, opened: Opened<Attributes>, request_stamp: u64, reply_stamp: u64) {
         let is_current = self.take_attr(opened.attr, request_stamp, reply_stamp, ReplyTo::OtherRequest);
         if let Some(content) = opened.inline
@@ -78,7 +78,7 @@ impl File {
     pub fn attributes(&self) -> Option<Attributes> {
         let mut attr = self.content.attr()?;
         if let Some((deferred, ..)) = &self.deferred_reply {
-            // Its permissions show already.
+            // The deferred reply's mode and owner have been applied already, so its change time must show too.
             attr.ctime = attr.ctime.max(deferred.ctime);
         }
         if !self.is_clean() {
@@ -119,6 +119,7 @@ impl File {
 
 /// Follows the reply to a local change. Attributes received meanwhile that are still newer come from another client.
 pub(super) fn end_local_change(file: &mut File) {
+    // A release of leases ends with the change that carries it.
     file.releasing &= file.changing;
     apply_deferred_reply(file);
 }

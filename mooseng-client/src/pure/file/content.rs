@@ -59,6 +59,7 @@ pub(crate) struct Content {
     located: BTreeMap<ChunkIndex, Location>,
     /// Incremented whenever cached locations may be stale.
     location_generation: u64,
+    /// Changes whenever the content does, so that data cached under an earlier key is not used.
     cache_key: u64,
     /// The changes in `cache_key` that only appended.
     appends: u64,
@@ -213,38 +214,41 @@ impl Content {
         is_local: bool,
     ) -> bool {
         let state = |attr: Attributes| (attr.content_version, attr.size, attr.ctime);
-        let has_diverged = request_stamp > self.reply_stamp
-            && std::mem::take(&mut self.is_doubted)
-            && self.attr.map(state) != Some(state(attr));
-        let known = self.attr.map(|known| known.content_version);
-        let newer = known.is_none_or(|known| attr.content_version > known);
-        let older = !has_diverged && known.is_some_and(|known| attr.content_version < known);
+        // A request that was sent after the doubted reply shows whether the masters still have that state. If they do
+        // not, its attributes replace the known ones whatever their version.
+        let ends_doubt = self.is_doubted && request_stamp > self.reply_stamp;
+        if ends_doubt {
+            self.is_doubted = false;
+        }
+        let has_diverged = ends_doubt && self.attr.map(state) != Some(state(attr));
+        let known_version = self.attr.map(|known| known.content_version);
+        let newer = known_version.is_none_or(|known| attr.content_version > known);
+        let older = !has_diverged && known_version.is_some_and(|known| attr.content_version < known);
         // The stamps cannot order overlapping requests, such as a `chmod` during write-back.
         let is_later = self.attr.is_some_and(|known| attr.ctime > known.ctime);
         if older || (!newer && !is_local && !is_later && self.reply_stamp > request_stamp) {
             return false;
         }
-        let expected = known;
-        let (known, same) = match expected {
-            None => (false, false),
-            Some(_) if has_diverged => (true, false),
-            Some(version) => {
-                let next = attr.content_version == version.wrapping_add(1);
-                (true, attr.content_version == version || (is_local && next))
+        // The cached content stays valid under the same version, and under the next if this client's change made it.
+        let stays_valid = match known_version {
+            Some(version) if !has_diverged => {
+                let is_next = attr.content_version == version.wrapping_add(1);
+                attr.content_version == version || (is_local && is_next)
             }
+            _ => false,
         };
-        if !same {
+        if !stays_valid {
             self.invalidate_locations();
             self.cache_key += 1;
             self.layout = if attr.size == 0 { Layout::Inline(Bytes::new()) } else { Layout::Chunks };
-            self.foreign |= known;
+            self.foreign |= known_version.is_some();
             self.others += 1;
         }
-        if !is_local && same && self.attr.is_some_and(|known| known.size != attr.size) {
+        if !is_local && stays_valid && self.attr.is_some_and(|known| known.size != attr.size) {
             // The masters have recovered an open tail.
             self.invalidate_locations();
         }
-        if is_local && same && self.pages() == expected {
+        if is_local && stays_valid && self.pages() == known_version {
             self.pages = Some(PageVersion::new(attr.content_version));
         }
         self.attr = Some(attr);

@@ -46,8 +46,8 @@ impl File {
             return;
         }
         let Some(lease) = self.leases.remove(&key.index) else { return };
-        // Stop erasure-coding directly: a further write would wait for this chunk, and for each later one left
-        // incomplete.
+        // If this erasure-coded chunk was left incomplete, the file stops erasure-coding its writes directly. A further
+        // write would otherwise wait for this chunk, and for each later one left incomplete.
         self.streams &= lease.code().is_none() || lease.pieces.are_all();
         if lease.failures.since.is_some() {
             if self.past_failures.len() >= FAILURE_HISTORIES_MAX {

@@ -77,6 +77,7 @@ pub(crate) fn dirty_blocks(file: &File, offset: u64) -> Vec<Range<u64>> {
     let mut all: Vec<_> =
         file.buffer.data().map(blocks).chain(sent).filter(|range| range.end > offset).collect();
     all.sort_unstable_by_key(|range| range.start);
+    // A range that touches the one before it extends that one, and is removed.
     all.dedup_by(|next, last| {
         let touches = next.start <= last.end;
         last.end = if touches { last.end.max(next.end) } else { last.end };

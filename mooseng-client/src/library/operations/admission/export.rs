@@ -46,7 +46,8 @@ impl Confined {
     }
 }
 
-/// Returns an export's root as the client of `cell` sees it. It has the same count in all cells of a junction.
+/// Returns an export's root as the client of `cell` sees it. In the cells of one junction, its inode ids differ only in
+/// the part that names the cell.
 pub(crate) fn root_in(export: &Export, cell: CellId) -> InodeId {
     if export.cell == CellId::ROOT {
         return export.root;
@@ -60,7 +61,8 @@ impl Admission {
         self.confined.as_ref().map(|confined| confined.shared.export())
     }
 
-    /// Returns the inode that a caller means.
+    /// Returns the inode that a caller means: `InodeId::ROOT` stands for this client's root, such as that of its
+    /// export.
     pub(crate) fn rooted(&self, inode: InodeId) -> InodeId {
         if inode == InodeId::ROOT { self.root } else { inode }
     }
@@ -105,7 +107,8 @@ impl Admission {
         self.apply_export(confined);
         let policy = confined.identity.credentials.node().policy_version();
         let mut read = confined.read.lock();
-        if read.0 == policy && now.saturating_sub(read.1) < READ_INTERVAL {
+        let (last_policy, read_at) = *read;
+        if last_policy == policy && now.saturating_sub(read_at) < READ_INTERVAL {
             return;
         }
         let this = Arc::clone(self);

@@ -126,6 +126,7 @@ pub(crate) fn run(
         if keepalive.keep_alive(&client, now) == Round::Repeat {
             keepalive.keep_alive(&client, now);
         }
+        // Dropping the sender wakes the open that has been waiting for the read leases.
         drop(waiting_open);
         pause = keepalive.next_pause(now);
 
@@ -195,9 +196,9 @@ impl KeepAlive<'_> {
         let for_job = Arc::clone(client);
         let failed = Arc::clone(&self.revalidation_failed);
         let revalidate = move || {
-            let counts = || for_job.meta_cache.are_leased() && for_job.meta_cache.enter().epoch() == epoch;
+            let is_same_epoch = || for_job.meta_cache.are_leased() && for_job.meta_cache.enter().epoch() == epoch;
             let mut loaded = open.into_iter().filter_map(|inode| for_job.inodes.get(inode));
-            if !loaded.all(|inode| counts() && for_job.attrs.revalidate(&inode)) {
+            if !loaded.all(|inode| is_same_epoch() && for_job.attrs.revalidate(&inode)) {
                 failed.store(true, Ordering::Release);
             }
         };
@@ -209,7 +210,8 @@ impl KeepAlive<'_> {
     /// Across regions, opens connections to a leader that has answered a keep-alive.
     fn warm_up(&mut self, client: &Client) {
         let Some(ReportScope { term, .. }) = self.reported_for else { return };
-        if self.masters.timers().is_wan() && std::mem::replace(&mut self.warm_term, term) != term {
+        if self.masters.timers().is_wan() && self.warm_term != term {
+            self.warm_term = term;
             let masters = Arc::clone(self.masters);
             // If the queue is full, callers connect themselves.
             client.queues.connectors.try_submit(move || masters.warm_up());
@@ -268,7 +270,8 @@ impl KeepAlive<'_> {
         request.delegated = dirty_files.map(InodeId::raw).collect();
     }
 
-    /// Other clients wait for this kernel's cache and for pending write-back only while the masters receive keep-alives.
+    /// Has the read leases renewed while files are open or changes await write-back. Other clients wait for this
+    /// kernel's cache and for that write-back only while the masters receive keep-alives.
     fn keep_leases_in_use(&self, client: &Client) {
         let reads = client.inodes.opens().is_any_open();
         if reads || !client.queues.dirty_files.list().is_empty() || self.masters.op_queue().unsent().is_some()
@@ -292,7 +295,9 @@ impl KeepAlive<'_> {
         let last_retry_delay = self.retry_delay.take();
         let renewals = self.masters.renewals();
         let session = self.masters.session();
-        if std::mem::replace(&mut self.renewals, renewals) != renewals {
+        if self.renewals != renewals {
+            // The session has been reclaimed or replaced since, so the leader needs the list of open files again.
+            self.renewals = renewals;
             self.reported_for = None;
         }
         let (leader, term) = self.masters.leader();

@@ -161,7 +161,7 @@ impl ContentHost for ClosedFiles {
         let Some(inode) = self.inodes.get(file.inode).filter(|inode| !file.is_fenced(inode)) else {
             return false;
         };
-        // The right ends before the checks, so that nothing is buffered after them.
+        // A contended delegation is given up before the checks below, so that nothing is buffered under it after them.
         let is_given_up = self.meta_cache.enter().undelegate_if_contended(inode.id, self.meta_cache.now());
         self.small_files.refresh_content(&inode, file);
         let is_complete = || !inode.lock().file.has_untaken_data();

@@ -23,23 +23,23 @@ impl Handles {
             return;
         }
         let inode = &file.inode;
-        let unclean = {
+        let needs_commit = {
             let mut core = inode.lock();
             core.last_used = self.clock.monotonic();
             // A deferred commit is already scheduled.
             !(core.file.is_clean() || core.file.owes_only_deferred_commit()) || !core.attrs.is_sent()
         };
-        let (many, last) = {
+        let (is_batch_full, was_last_handle) = {
             let mut opens = self.inodes.opens();
             opens.closed(inode.id);
-            let many = opens.idle() >= RELEASE_BATCH && opens.idle().is_multiple_of(RELEASE_BATCH);
-            (many, !opens.is_open(inode.id))
+            let is_batch_full = opens.idle() >= RELEASE_BATCH && opens.idle().is_multiple_of(RELEASE_BATCH);
+            (is_batch_full, !opens.is_open(inode.id))
         };
-        if unclean && last && !self.dirty_files.holds(inode.id) {
-            // Commit data written through a mapping after the close.
+        if needs_commit && was_last_handle && !self.dirty_files.holds(inode.id) {
+            // The data was written through a mapping after the close. Time zero makes its commit due at once.
             self.mapped.lock().insert(inode.id, Duration::ZERO);
         }
-        if many {
+        if is_batch_full {
             self.inodes.release_closed();
         }
     }

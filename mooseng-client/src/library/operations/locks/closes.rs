@@ -59,7 +59,8 @@ impl LockService {
         self.may_be_closed.get().is_some_and(|may_be_closed| may_be_closed(inode, wanted))
     }
 
-    /// Returns whether the condition has ended in time.
+    /// Waits while `condition` holds, until the time `until` or for at most `checks` checks. Returns whether the
+    /// condition has ended within those limits.
     fn wait_while(&self, until: Duration, mut checks: usize, condition: impl Fn() -> bool) -> bool {
         while condition() {
             checks -= 1;

@@ -121,7 +121,8 @@ impl Transfer<'_> {
                 self.copy_segment(at..end)?;
                 at = end;
                 if rate.is_some() {
-                    // The program's next call waits. Here it would keep quota credit and a switch of the cell waiting.
+                    // The copy ends short, so that the program's next call waits for the rate limit. A wait here would
+                    // hold quota credit, and delay a switch of the cell.
                     return Err((at, Ok(())));
                 }
             }
@@ -137,6 +138,7 @@ impl Transfer<'_> {
         let from = range.start.wrapping_add(self.shift);
         let wanted = snapshot::SHARED_BYTES_MAX.min(range.end - range.start);
         let [source_size, target_size] = [source, target].map(|inode| inode.lock().file.size());
+        // A partial last chunk can be shared only if both files end with it.
         let ends_both = from + wanted == source_size && range.start + wanted >= target_size;
         let length = if ends_both { wanted } else { wanted - wanted % CHUNK_SIZE };
         // A small copy is faster than a log entry, but a clone must not take space.
@@ -181,7 +183,8 @@ impl Transfer<'_> {
         Ok(start..end.max(start + 1))
     }
 
-    /// Makes a range of the target read as zeros without storing any. After the last one, no data extends the file.
+    /// Makes a range of the target read as zeros without storing any. If the hole `is_last` in the copy, no later data
+    /// extends the file, so this does.
     fn make_hole(&self, hole: Range<u64>, is_last: bool) -> Result<()> {
         let ranges = self.ranges;
         let target = self.target;
@@ -202,7 +205,8 @@ impl Transfer<'_> {
         let segment =
             Segment { state: Mutex::new((range, None)), starts_chunk, has_failed: AtomicBool::new(false) };
         let wanted = pieces.min(ranges.masters.timers().smallest_window()).saturating_sub(1);
-        let helpers = wanted.min(HELPERS_MAX.saturating_sub(HELPERS.fetch_add(wanted, Ordering::Relaxed)));
+        let claimed_by_others = HELPERS.fetch_add(wanted, Ordering::Relaxed);
+        let helpers = wanted.min(HELPERS_MAX.saturating_sub(claimed_by_others));
         let token = interrupt::current();
         thread::scope(|scope| {
             for _ in 0..helpers {
@@ -325,7 +329,8 @@ impl Transfer<'_> {
         self.target.mark_written();
         core.attrs.written();
         core.last_used = now;
-        if !std::mem::replace(&mut core.is_scheduled, true) {
+        if !core.is_scheduled {
+            core.is_scheduled = true;
             self.ranges.write_back.dirtied(self.target.inode(), core.file.dirty_since().unwrap_or(now));
         }
     }

@@ -88,12 +88,13 @@ impl Fetch {
             let part =
                 Self { reader: Arc::clone(&reader), files: self.files.extract_if(.., is_member).collect() };
             reader.fetchers.workers.try_submit(move || {
+                // The job owns all of `part`, so that readers wait for its files until it is dropped at the end.
                 let Self { reader, .. } = &part;
                 let read = reader.chunks.read_group(&server, &members, READ_AHEAD_TIMEOUT);
                 let mut contents = reader.masters.contents.lock();
                 let now = reader.clock.monotonic();
                 for (member, data) in members.into_iter().zip(read).filter(|(_, data)| data.is_some()) {
-                    // A reader that has stopped waiting has taken the location.
+                    // A reader that has stopped waiting has taken the file's entry, and reads the data itself.
                     if contents.get(member.content.0.attr.inode).is_some() {
                         contents.keep(member.content, data, now);
                     }

@@ -57,6 +57,8 @@ impl Reader {
             if at < size.min(map.section.end) {
                 return Ok(Some(at));
             }
+            // The search has reached the end of the file, which counts as a hole. Beyond the section, the loop instead
+            // goes on with the next map.
             if at < map.section.end {
                 return Ok((whence == Whence::Hole).then_some(size));
             }

@@ -29,6 +29,7 @@ impl Member {
         self.content.0.attr.size
     }
 
+    /// Returns the servers that are nearer than the rest, or all servers if none is.
     fn nearest(&self) -> impl Iterator<Item = &Placement> {
         self.source.servers.iter().take(if self.source.nearest == 0 {
             usize::MAX
@@ -42,6 +43,8 @@ impl Member {
 pub(crate) fn by_server(mut members: Vec<Member>, hedging: &HedgePolicy) -> Vec<(Placement, Vec<Member>)> {
     let has = |member: &Member, at: &Placement| member.nearest().any(|source| source.server == at.server);
     let mut parts = Vec::new();
+    // Each round chooses, among the first file's servers, the one that has the most files. A file without a usable
+    // server is left out, and is read in the ordinary way.
     while let Some(first) = members.first() {
         let usable = first.nearest().filter(|at| !at.address.is_empty() && !hedging.avoids(at.server));
         let Some(best) =
@@ -50,6 +53,7 @@ pub(crate) fn by_server(mut members: Vec<Member>, hedging: &HedgePolicy) -> Vec<
             members.remove(0);
             continue;
         };
+        // `fits` adds up the sizes of that server's files, so that the request ends at the limit of a group.
         let mut bytes = 0;
         let fits = |member: &mut Member| {
             let is_there = has(member, &best);

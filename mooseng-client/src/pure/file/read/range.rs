@@ -79,6 +79,7 @@ pub struct RangeRead {
     length: u64,
     until: Duration,
     pause: Duration,
+    /// The result, as far as it is assembled from several replies.
     bytes: Vec<u8>,
     /// Ranges of the chunk that are still missing, in order.
     missing: Vec<(u64, u64)>,
@@ -115,6 +116,7 @@ pub struct RangeRead {
     block: Option<((u64, u64), Source)>,
     /// The server whose copy has lost the lease holder's writes.
     lost: Option<ServerId>,
+    /// The result, if one reply has brought all of it, which then needs no copy.
     single: Option<Bytes>,
     /// Set if the chunk is erasure-coded in this round.
     stripe: Option<StripeRead>,
@@ -214,7 +216,8 @@ impl RangeRead {
     pub fn next(&mut self, hedging: &mut HedgePolicy, now: Duration) -> Result<RangeStep, ClientError> {
         let Some(stripe) = &mut self.stripe else { return self.next_from_copies(hedging, now) };
         match stripe.next(hedging, now) {
-            // A retry waits for the connection, or a distant server would never be reached.
+            // Only the first round gives up early on a connection. A retry waits for it, or a distant server would
+            // never be reached.
             StripeStep::Request(request) => {
                 Ok(RangeStep::Ask(ReadRequest { others: self.rounds == 1, ..request }))
             }
@@ -299,7 +302,8 @@ impl RangeRead {
     /// Ends a round in which all servers have been tried.
     fn end_round(&mut self, now: Duration) -> Result<RangeStep, ClientError> {
         // A server refuses a whole range for one damaged block, although the copies together may have every block.
-        if self.found_damage && !std::mem::replace(&mut self.by_block, true) {
+        if self.found_damage && !self.by_block {
+            self.by_block = true;
             return Ok(RangeStep::Again(Duration::ZERO));
         }
 

@@ -28,7 +28,7 @@ pub(crate) enum StripeStep {
     TooFew,
 }
 
-/// A range of a shard.
+/// The start and the end of a range of a shard.
 type Range = (u64, u64);
 
 #[derive(Debug)]
@@ -204,7 +204,8 @@ impl StripeRead {
         })
     }
 
-    /// Marks overdue requests. If all servers are slow, none is marked, because hedging would only add load.
+    /// Marks overdue requests, each of which spends from the budget for hedges. When that has run out, as it does if
+    /// all servers are slow, the request's timer restarts instead, because hedging would only add load.
     fn note_late(&mut self, hedging: &mut HedgePolicy, now: Duration) {
         for shard in &mut self.shards {
             if let State::Outstanding { since, overdue: overdue @ false, .. } = &mut shard.state
@@ -280,7 +281,7 @@ impl StripeRead {
         (wanted().map(|range| range.0).min().unwrap_or(0), wanted().map(|range| range.1).max().unwrap_or(0))
     }
 
-    /// Decodes the missing data.
+    /// Decodes the missing data. Returns `None` if that fails.
     fn decode(&mut self, rows: Range) -> Option<()> {
         let missing: Vec<usize> = (0..self.shards.len())
             .filter(|position| {

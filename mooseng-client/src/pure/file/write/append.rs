@@ -48,7 +48,7 @@ impl Append {
     #[must_use]
     pub fn new(file: &File, data: Bytes, mtime: TimeNs, now: Duration) -> Self {
         let until = now + file.options.patience;
-        let given_up = file.given_up.0;
+        let (given_up, _) = file.given_up;
         let before = None;
         let request_number = None;
         Self { data, mtime, until, before, request_number, given_up, has_located: false, rest_wait: None }
@@ -123,13 +123,14 @@ impl Operation for Append {
         let Some(end) = file.size.checked_add(length).filter(|end| *end <= FILE_SIZE_MAX) else {
             return Step::Done(Err(FsError::FileTooLarge.into()));
         };
+        // The append fails if a chunk that it needs has been abandoned since it began, because no copy was writable.
         if let (count, Some((index, cause))) = file.given_up
             && count > self.given_up
             && chunk_extents(end - length, length).any(|extent| extent.index == index)
         {
             return Step::Done(Err(Loss::Unwritable(cause).into()));
         }
-        // The rest may begin in the next chunk.
+        // The rest of a record may begin in the next chunk, so the leases must then cover one more byte.
         let leased_end = (end + u64::from(self.rest_wait.is_some())).min(FILE_SIZE_MAX);
         match Self::acquire_leases(file, end - length, leased_end, now) {
             Progress::Ready if !self.has_located => {

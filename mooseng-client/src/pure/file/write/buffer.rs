@@ -410,6 +410,7 @@ impl WriteBuffer {
     fn write_within_piece(&mut self, at: u64, slice: &[u8], appended: bool) -> bool {
         let end = at + slice.len() as u64;
         let from = at - at % PIECE_SIZE;
+        // The unsent extents of this piece that overlap or adjoin the write are merged with it into one.
         let touching: SmallVec<u64, 2> = self
             .dirty
             .range(from..=end.min(from + PIECE_SIZE - 1))
@@ -421,6 +422,7 @@ impl WriteBuffer {
         let before: usize = extents.iter().map(|(_, extent)| extent.data.len()).sum();
         let since = extents.iter().map(|(_, extent)| extent.since).min().unwrap_or(self.writes);
         let appended = appended || extents.iter().any(|(_, extent)| extent.appended);
+        // If the first of them begins no later than the write, its buffer is reused.
         let (start, mut data) = match extents.first_mut() {
             Some((start, first)) if *start <= at => (*start, std::mem::take(&mut first.data)),
             _ => (at, Growing::default()),
@@ -430,6 +432,7 @@ impl WriteBuffer {
         let overlap = slice.len().min(data.len() - inside);
         data[inside..inside + overlap].copy_from_slice(&slice[..overlap]);
         data.append(&slice[overlap..]);
+        // Whatever an old extent has beyond the end of the write is kept.
         for (other, extent) in &extents {
             let have = start + data.len() as u64;
             if other + extent.data.len() as u64 > have {

@@ -57,12 +57,15 @@ impl LockCaches {
 
     fn handle_revocations(&self, sessions_lost: &mut u64) -> Result<()> {
         let lost = self.masters.sessions_lost();
-        if std::mem::replace(sessions_lost, lost) != lost {
+        if *sessions_lost != lost {
+            // The locks have ended with their session.
+            *sessions_lost = lost;
             for inode in self.locks.inspect(Locks::of_session) {
                 self.fence(inode);
             }
             self.locks.record_session();
         }
+        // Each request acknowledges the files that the previous reply has named, and the first acknowledges none.
         let mut revoked = Vec::new();
         loop {
             revoked = self.masters.locks().acknowledge_revocation(&revoked)?;
@@ -75,7 +78,8 @@ impl LockCaches {
         }
     }
 
-    /// An idle delegation costs nothing, unless changes that were made under its locks are still here.
+    /// Fences what was buffered under a file's revoked locks. The loss of an idle lock delegation fences nothing,
+    /// unless changes that were made under its locks are still here.
     fn fence(&self, id: InodeId) {
         let queue = self.masters.op_queue();
         let (programs, revoked) = self.locks.update(|state, now| {
