@@ -158,10 +158,10 @@ impl WriteLease {
             | ChunkCause::Silent => true,
             _ => false,
         };
-        let has_capacity = self.given_up.len() < usize::from(code.parity());
-        if is_transient && !(self.failures.grace_is_over(server, cause, now, self.timers) && has_capacity) {
+        let may_give_up_shard = self.given_up.len() < usize::from(code.parity());
+        if is_transient && !(self.failures.grace_is_over(server, cause, now, self.timers) && may_give_up_shard) {
             FaultOutcome::Again
-        } else if has_capacity {
+        } else if may_give_up_shard {
             self.given_up.insert(server);
             self.exclude(server);
             FaultOutcome::Again
