@@ -175,7 +175,8 @@ impl StoreCache for RowCache {
 
     fn resize(&self, capacity_bytes: Option<u64>) {
         let wanted = capacity_bytes.unwrap_or(self.0.configured_bytes);
-        if self.0.capacity_bytes.swap(wanted, Ordering::Relaxed) == wanted {
+        let previous = self.0.capacity_bytes.swap(wanted, Ordering::Relaxed);
+        if previous == wanted {
             return;
         }
         tracing::info!(bytes = wanted, "resized the metadata cache");
@@ -255,6 +256,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
 
     fn row(&self, key: &[u8]) -> Option<Row> {
         let TableCache { rows, hits, misses, load_ns, .. } = self.cache.table(key);
+        // The inner `None` is a row that is known to be absent, from a negative entry or from the table's fence.
         if let Some(row) = rows.get(&self.wanted(key)).or_else(|| self.fences.excludes(key).then_some(None)) {
             hits.fetch_add(1, Ordering::Relaxed);
             return row;
@@ -288,7 +290,8 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         self.queues.written(batch);
         // A changed row is likely to be read again, but only rows that were already cached are worth the space.
         for (key, value) in &batch.rows {
-            if self.cache.table(key).rows.remove(&self.wanted(key)).is_some() {
+            let was_cached = self.cache.table(key).rows.remove(&self.wanted(key)).is_some();
+            if was_cached {
                 self.keep(key.as_slice().into(), value.as_ref().map(|value| Row::decoded(key, value)));
             }
         }

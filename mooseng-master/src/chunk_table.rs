@@ -41,14 +41,17 @@ fn positions<T>(page: &[(u16, T)], low: u16) -> std::ops::Range<usize> {
 }
 
 impl<T: Copy> ChunkTable<T> {
+    /// Returns the page that may hold the values of `chunk`, with its key.
     fn page(&self, chunk: ChunkId) -> Option<(&u64, &Page<T>)> {
-        self.pages.range(..=chunk.raw()).next_back().filter(|(first, _)| **first >= split(chunk).0)
+        let (base, _) = split(chunk);
+        self.pages.range(..=chunk.raw()).next_back().filter(|(first, _)| **first >= base)
     }
 
     /// Returns a chunk's values.
     pub(crate) fn get(&self, chunk: ChunkId) -> impl Iterator<Item = T> {
         let page = self.page(chunk).map_or(&[][..], |(_, page)| page);
-        page[positions(page, split(chunk).1)].iter().map(|(_, value)| *value)
+        let (_, low) = split(chunk);
+        page[positions(page, low)].iter().map(|(_, value)| *value)
     }
 
     /// Lets `change` edit a chunk's values.

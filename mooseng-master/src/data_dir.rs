@@ -129,11 +129,12 @@ fn try_open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     let data = &config.data;
     let has_format_file = check_format_file(data)?;
     let mut opened = open_files(config, entropy)?;
-    // The store may still have to be converted.
+    // Without a format file the store may still have to be converted, which a damaged one cannot be.
     if !has_format_file && let Some(store) = opened.damaged.pop() {
         return Err(store.into());
     }
-    if legacy::is_legacy(&opened.root.0, &opened.root.1, has_format_file) {
+    let (root_state, root_log) = &opened.root;
+    if legacy::is_legacy(root_state, root_log, has_format_file) {
         convert(opened).with_context(|| {
             format!("convert {} from release 113c388; the next start tries again", data.display())
         })?;
@@ -175,7 +176,7 @@ fn check_format_file(data: &Path) -> anyhow::Result<bool> {
     }
 }
 
-/// Other entries change the group, or mark the start of a term.
+/// Whether a log entry carries a command. Other entries change the group, or mark the start of a term.
 fn holds_command(entry: &LogEntry) -> bool {
     entry.kind == 0 && !entry.data.is_empty()
 }
@@ -287,12 +288,13 @@ fn reconcile_log(
     segments
         .align_with_store(state.cell(), state.base(), &mut recovered)
         .context("reconcile the log with the store")?;
-    let last = recovered.entries.last().map_or(recovered.purged.0, |entry| entry.index);
+    let (purged_index, _) = recovered.purged;
+    let last = recovered.entries.last().map_or(purged_index, |entry| entry.index);
     ensure!(
-        recovered.purged.0 <= state.applied_index() && state.applied_index() <= last,
+        purged_index <= state.applied_index() && state.applied_index() <= last,
         "the log in {} holds entries {}..={last}, but the store is at {}: one of the two is out of date; restore both from one backup, or see docs/operations.md",
         data.display(),
-        recovered.purged.0 + 1,
+        purged_index + 1,
         state.applied_index()
     );
     Ok((state, recovered))

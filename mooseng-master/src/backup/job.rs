@@ -117,6 +117,7 @@ impl Job {
             .map(|backup| (backup.id.clone(), created(backup)))
             .collect();
         let mut ids = policy::expired(&dated, self.policy.keep as usize, self.now);
+        // Without a new archive the list becomes empty, and the request removes only the unfinished ones.
         ids.retain(|id| new.is_some_and(|new| new != id));
         let servers = self.servers.iter().map(|server| server.address.clone()).collect();
         let request = pb::PruneBackupsRequest { ids, servers };
@@ -139,11 +140,14 @@ fn host(address: &str) -> &str {
 /// Sends an archive to several chunkservers at once, and continues without those that fail.
 struct Upload<'a, N> {
     nodes: &'a N,
+    /// The number of servers that should store the archive.
     wanted: usize,
-    /// The backups that keep snapshots, and why cells have got none.
+    /// The number of backups that keep snapshots; with 0, no snapshot is taken.
     snapshots: u32,
+    /// A warning for each cell whose snapshot could not be taken.
     unkept: Vec<String>,
     spare: Vec<Candidate<'a>>,
+    /// The servers that have accepted every piece so far.
     chosen: Vec<Candidate<'a>>,
     piece: pb::WriteBackupRequest,
     /// The errors, by address.
@@ -171,6 +175,7 @@ impl<'a, N: Nodes> Upload<'a, N> {
     }
 
     fn finish(&mut self, backup: pb::StoredBackup) -> anyhow::Result<NewBackup> {
+        // A piece without data completes the archive.
         self.write(Bytes::new())?;
         Ok(NewBackup {
             id: backup.id,

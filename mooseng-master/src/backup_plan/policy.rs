@@ -27,6 +27,7 @@ pub(crate) fn take_best<'a>(
     chosen: &[Candidate<'a>],
 ) -> Option<Candidate<'a>> {
     let cost = |candidate: &Candidate<'_>| {
+        // How many chosen servers share its region, its rack and its host.
         let shared = [1, 2, 3].map(|depth| {
             chosen.iter().filter(|to| to.domains[..depth] == candidate.domains[..depth]).count()
         });
@@ -49,15 +50,17 @@ pub(crate) type Dated = (String, Option<TimeNs>);
 pub(crate) fn expired(backups: &[Dated], keep: usize, now: TimeNs) -> Vec<String> {
     let mut days = BTreeSet::new();
     let mut dated = 0;
-    let mut rank = |backup: &Dated| {
-        let Some(created) = backup.1.filter(|created| is_plausible(*created, now)) else { return 2 };
+    // Rank 0 is kept first: the newest, and the last of each day. Other dated archives have rank 1, and unusable ones
+    // rank 2. The sort is stable, so within a rank the newer archive wins.
+    let mut rank = |(_, created): &Dated| {
+        let Some(created) = created.filter(|created| is_plausible(*created, now)) else { return 2 };
         dated += 1;
         let is_last_of_day = days.insert(created.raw().div_euclid(DAY_NS));
         u8::from(!is_last_of_day && dated > keep.div_ceil(2))
     };
     let mut ranked: Vec<(u8, &Dated)> = backups.iter().map(|backup| (rank(backup), backup)).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.iter().skip(keep).map(|(_, backup)| backup.0.clone()).collect()
+    ranked.iter().skip(keep).map(|(_, (id, _))| id.clone()).collect()
 }
 
 #[cfg(test)]

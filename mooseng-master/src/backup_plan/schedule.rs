@@ -100,7 +100,7 @@ pub(crate) struct Schedule {
 impl Schedule {
     /// Requests a backup that begins after this run's first call. Returns its result once there is one.
     pub(crate) fn request(&mut self, run: u64) -> Option<&Created> {
-        if self.runs.iter().all(|other| other.0 != run) {
+        if self.runs.iter().all(|(number, _)| *number != run) {
             self.runs.truncate(RUNS_MAX - 1);
             self.runs.push_front((run, Run::Waiting));
         }
@@ -119,7 +119,7 @@ impl Schedule {
             return None;
         }
         let mut is_requested = false;
-        for (_, run) in self.runs.iter_mut().filter(|run| matches!(run.1, Run::Waiting) && !at.is_suspended) {
+        for (_, run) in self.runs.iter_mut().filter(|(_, run)| matches!(run, Run::Waiting) && !at.is_suspended) {
             *run = Run::Running;
             is_requested = true;
         }
@@ -137,7 +137,8 @@ impl Schedule {
 
     fn is_due(&self, at: &Situation) -> bool {
         let interval = at.policy.interval;
-        let not_before = START_DELAY.min(interval).max(self.backoff.0 + self.backoff.1.min(interval));
+        let (last_ended, pause) = self.backoff;
+        let not_before = START_DELAY.min(interval).max(last_ended + pause.min(interval));
         let is_needed = self.is_older(at, interval)
             || self.newest.is_some_and(|newest| newest.epoch < at.epoch)
             || self.short_since.is_some_and(|since| at.now >= since + RETRY_PAUSE);
@@ -155,9 +156,10 @@ impl Schedule {
         self.newest = newest;
         let Some(created) = created else { return };
         self.error.clone_from(created.as_ref().map_or_else(|error| error, |done| &done.warning));
-        let pause = self.backoff.1.saturating_mul(2).max(RETRY_PAUSE);
+        let (_, last_pause) = self.backoff;
+        let pause = last_pause.saturating_mul(2).max(RETRY_PAUSE);
         self.backoff = (now, if self.error.is_empty() { Duration::ZERO } else { pause });
-        for (_, run) in self.runs.iter_mut().filter(|run| matches!(run.1, Run::Running)) {
+        for (_, run) in self.runs.iter_mut().filter(|(_, run)| matches!(run, Run::Running)) {
             *run = Run::Done(created.clone());
         }
     }

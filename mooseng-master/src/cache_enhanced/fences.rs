@@ -18,8 +18,8 @@ impl Fences {
         key.first().is_some_and(|tag| matches!(self.0.lock().get(tag), Some(Some(fence)) if key > &fence[..]))
     }
 
-    /// Makes the key of an absent row the fence of its table, if it has none and no row follows. A store cannot be read
-    /// backwards, so this tries one key per table and write.
+    /// Makes the key of an absent row the fence of its table, if the table has none and no row follows the key. A store
+    /// cannot be read backwards to find the last row, so each table tries one such key after each write.
     pub(super) fn offer(&self, store: &dyn MetaStore, key: &[u8]) {
         let Some(&tag) = key.first() else { return };
         // The lock orders the scan with `written`.
@@ -36,6 +36,7 @@ impl Fences {
     /// Raises the fences above a batch that the store already has.
     pub(super) fn written(&self, batch: &Batch) {
         self.0.lock().retain(|tag, fence| {
+            // Forget a failed search, so that `offer` tries again.
             let Some(fence) = fence else { return false };
             let above = batch.rows.range(fence.clone()..).take_while(|(key, _)| key.first() == Some(tag));
             if let Some((last, _)) = above.last() {

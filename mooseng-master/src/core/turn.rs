@@ -40,6 +40,7 @@ impl MasterCore {
         self.touched.extend(self.groups.iter().filter(due).map(Group::cell));
         while let Some(cell) = self.touched.pop_first() {
             let Some(group) = self.groups.get_mut(cell) else { continue };
+            // The group's time starts with the first call of `has_time`.
             let begun = Cell::new(None);
             let has_time = || {
                 let now = clock();
@@ -96,8 +97,8 @@ impl MasterCore {
         self.groups.iter().any(Group::has_unapplied)
     }
 
-    /// Whether some wait in a group that this master leads. Clients must then wait too, since a follower may already
-    /// have shown them these changes.
+    /// Whether committed entries are unapplied in a group that this master leads. Clients must then wait too, since a
+    /// follower may already have shown them these changes.
     pub(crate) fn leads_with_unapplied(&self) -> bool {
         self.groups.iter().any(|group| group.has_unapplied() && group.leads())
     }

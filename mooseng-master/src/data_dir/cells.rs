@@ -39,7 +39,7 @@ pub(super) fn find(
         map.cells.keys().chain(&map.removed).chain(recovered.keys()).copied().collect();
     for cell in cells.into_iter().filter(|cell| follows_map(root, *cell)) {
         let dir = place.of(cell).dir().to_owned();
-        let is_final = map.was_removed(cell);
+        let was_removed = map.was_removed(cell);
         let exists =
             |path: &PathBuf| path.try_exists().with_context(|| format!("look for {}", path.display()));
         let has_dir = exists(&dir)?;
@@ -50,15 +50,15 @@ pub(super) fn find(
         }
         let log = recovered.remove(&cell);
         let has_entries = log.as_ref().is_some_and(|log| log.purged.0 > 0 || !log.entries.is_empty());
-        if has_entries && !has_dir && !is_final {
+        if has_entries && !has_dir && !was_removed {
             bail!(
                 "the log has entries of {cell}, but {} is missing: restore it, or create the file {} to give up this master's replica of the cell",
                 dir.display(),
                 marker.display()
             );
         }
-        if has_entries || (is_final && log.is_some()) {
-            segments.reset(cell, is_final).with_context(|| format!("empty the log of {cell}"))?;
+        if has_entries || (was_removed && log.is_some()) {
+            segments.reset(cell, was_removed).with_context(|| format!("empty the log of {cell}"))?;
         }
         if has_dir {
             tracing::warn!(%cell, marker = %marker.display(), "this master's replica of a cell is out of service");

@@ -31,6 +31,7 @@ pub(super) fn load_or_create(
             })
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // A random number of 31 bits, other than 0.
             let incarnation = u32::try_from(entropy.next_u64() >> 33).unwrap_or(1).max(1);
             let id = MasterId::new(number, incarnation);
             let text = format!("{cluster} master {}\n", id.raw());
@@ -60,7 +61,7 @@ pub(super) fn release_if_unused(config: &Config, entropy: &dyn Entropy) -> anyho
         return Ok(());
     }
     if !open_files(&Config { cluster, number, ..config.clone() }, entropy)
-        .is_ok_and(|identity| is_unused(&identity))
+        .is_ok_and(|opened| is_unused(&opened))
     {
         return Ok(());
     }

@@ -39,11 +39,16 @@ pub(super) fn open_store(
         Err(error @ (FormatError::Damaged { .. } | FormatError::Missing(_))) => {
             damaged(format!("{:#}", anyhow::Error::new(error)))
         }
-        opened => opened.inspect(|_| hot.push(rows)).with_context(opening),
+        opened => {
+            let state = opened.with_context(opening)?;
+            hot.push(rows);
+            Ok(state)
+        }
     }
 }
 
-/// Returns the replica of a cell that has only its log, or `None` if its group would apply that log to an empty state.
+/// Returns the replica of a cell that has only its log. Returns `None` if nothing was purged from that log, because its
+/// group would then apply it to the empty state.
 pub(super) fn storeless(cell: CellId, log: Recovered) -> Option<(MetaState, Recovered)> {
     let state = MetaState::open(Arc::new(MemoryStore::new()), cell).ok()?;
     (log.purged.0 > 0).then_some((state, log))

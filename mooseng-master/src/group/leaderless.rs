@@ -38,7 +38,11 @@ impl Leaderless {
         }
         let since = *self.since.get_or_insert(now);
         let lasts = now.saturating_sub(since) >= WARN_AFTER;
-        (lasts && !std::mem::replace(&mut self.logged, lasts)).then_some(Event::Begun)
+        if !lasts || self.logged {
+            return None;
+        }
+        self.logged = true;
+        Some(Event::Begun)
     }
 }
 

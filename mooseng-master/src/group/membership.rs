@@ -124,9 +124,10 @@ impl Group {
 
     /// Starts the log once the store holds the new group.
     pub(super) fn finish_bootstrap(&mut self, now: Duration) {
-        if !std::mem::take(&mut self.membership.bootstrapping) {
+        if !self.membership.bootstrapping {
             return;
         }
+        self.membership.bootstrapping = false;
         let (index, term) = BOOTSTRAP_BASE;
         let hard_state = HardState { term, vote: 0, commit: index };
         self.members = self.state.membership().clone();
@@ -180,6 +181,7 @@ fn links(
     let later = routes.later.iter().flat_map(|view| &view.members);
     let current = members.members.iter().chain(later).map(|member| of(member.id, &member.address));
     let left = membership.left.values().map(|(id, address)| of(*id, address));
+    // Each source yields (number, raw id, address). Of several entries with one number, the last in this chain wins.
     let by_number: BTreeMap<u64, (u64, String)> = configured
         .chain(reported)
         .chain(left)
@@ -191,7 +193,8 @@ fn links(
     by_number.into_values().map(|(id, address)| (MasterId::from_raw(id), address)).collect()
 }
 
-/// Whether the sender of a join request is dialled. It must not cut off a member that answers elsewhere.
+/// Whether the sender of a join request is dialled. There is one link for each number, so a newcomer must not displace
+/// a member with its number that still answers at another address.
 fn is_dialled(request: &JoinRequest, members: &Membership, routes: &Routes) -> bool {
     let predecessor = members.by_number(request.id.number());
     members.get(request.id).is_some()

@@ -48,7 +48,8 @@ impl Group {
         }
     }
 
-    /// Whether this master has moved, and the others do not route to it yet. It may be a copy.
+    /// Whether this master has moved, and the others do not route to it yet. It may be a copy of a master that still
+    /// runs at the old address.
     pub(crate) fn awaits_move(&self) -> bool {
         self.routes.has_moved(&self.config)
             && !self.routes.has_taken_part
@@ -74,11 +75,13 @@ impl AddressHandler<'_> {
         self.routes.has_taken_part = self.routes.has_moved(self.config)
             && (self.routes.has_taken_part || has_leader(self.node, self.is_removed));
         let applied = (self.members.epoch, self.state.applied_index());
+        // A membership from another master is dropped once this one has applied as much.
         let has_caught_up = self.routes.later.take_if(|view| (view.epoch, view.index) <= applied).is_some();
         let has_changed = self.routes.follow(&self.members.members, now);
         let has_moved = self.routes.has_moved(self.config);
         let patience = exchange_limit(PATIENCE, self.rtt_max);
-        if self.routes.search(self.config, has_moved, patience, now) || has_changed || has_caught_up {
+        let is_rerouted = self.routes.search(self.config, has_moved, patience, now);
+        if is_rerouted || has_changed || has_caught_up {
             self.effects.push(Effect::Relink);
         }
     }
@@ -99,6 +102,7 @@ impl AddressHandler<'_> {
         let has_moved = self.routes.has_moved(self.config);
         let reached: Vec<_> = self.routes.claims(true).map(|(_, address)| address).collect();
         if follows && !has_moved && reached.is_empty() {
+            // There is nothing to claim or to confirm, so the next claim is postponed.
             *self.next_claim = now + PATIENCE;
         }
         if now < *self.next_claim || self.is_removed {

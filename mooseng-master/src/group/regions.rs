@@ -87,7 +87,8 @@ impl Group {
 
     /// Updates the timers and, when a round of probes is due, does the other work. `now` is this master's own time.
     pub(super) fn poll_regions(&mut self, now: Now) {
-        // Only Raft's timers: the mounts of a local cell may be in any region.
+        // A cell whose voters share a region keeps local timers for Raft. Its other timers still follow `rtt_max`,
+        // because its mounts may be in any region.
         let rtt = if self.assignment.is_some_and(|assignment| assignment.is_local) {
             Duration::ZERO
         } else {
@@ -146,6 +147,7 @@ impl RegionHandler<'_> {
             return None;
         }
         let regions = self.state.regions();
+        // A master that has left the group gets the empty region.
         let left = regions.masters.keys().filter(|number| self.members.by_number(**number).is_none());
         let stated = self.members.members.iter().filter_map(|member| {
             Some((member.id.number(), self.regional.manager.stated_region(member.id.number(), now)?))

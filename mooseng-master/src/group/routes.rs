@@ -157,7 +157,8 @@ impl Routes {
         }
         let voters = || self.members.values().filter(|route| route.is_voter);
         let in_place = voters().filter(|route| !route.is_vacant || route.claim.is_none()).count();
-        // Otherwise the voters that have not moved can record the moves.
+        // Claims are followed only if this master has moved, or no majority of the voters is in place. Otherwise the
+        // voters that have not moved can record the moves.
         let may_follow = has_moved || in_place <= voters().count() / 2;
         let mut has_changed = false;
         for (id, route) in
@@ -169,6 +170,7 @@ impl Routes {
             };
             let configured = own.peers.iter().find(|peer| has_moved && peer.id == id.number());
             let other = claimed.or(configured.map(|peer| &peer.address));
+            // A detour that has failed too ends, so the attempts alternate with the recorded address.
             let detour =
                 other.filter(|address| route.detour.is_none() && **address != route.recorded).cloned();
             if detour != route.detour {

@@ -58,6 +58,8 @@ pub(super) struct Storage {
 impl Storage {
     /// Returns an active voter that can serve, and whose storage is better than this master's.
     fn sounder_voter(&self, node: &Node, own: MasterId) -> Option<MasterId> {
+        // The values order from best to worst: `None` is sound, `Some(false)` impaired but undamaged, and `Some(true)`
+        // damaged.
         let harm = |id: &MasterId| self.impaired.get(id).map(|impairment| impairment.is_damaged);
         let active = node.voters().into_iter().filter(|id| node.is_active(*id));
         active
@@ -80,6 +82,7 @@ impl Storage {
                 effects.push(Effect::SendSnapshot(to, message));
             }
         }
+        // These are renewed at each call during a transfer, so the pauses count from its end.
         if let Some(rebuild) = rebuilds.values_mut().find(|rebuild| rebuild.is_sending) {
             rebuild.index = index;
             rebuild.not_before = now + RESEND_AFTER;
@@ -148,13 +151,13 @@ impl Group {
             self.storage.send_rebuilds(&self.node, self.state.applied_index(), &mut self.effects, now);
         }
         match self.storage.sounder_voter(&self.node, self.config.id) {
-            Some(to) if now >= *self.storage.hand_over_at.get_or_insert(now + HAND_OVER_AFTER) => {
-                if self.node.has_caught_up(to) {
+            Some(to) => {
+                let hand_over_at = *self.storage.hand_over_at.get_or_insert(now + HAND_OVER_AFTER);
+                if now >= hand_over_at && self.node.has_caught_up(to) {
                     tracing::warn!(%to, cell = %self.cell(), "this master's storage is full or damaged; transferring leadership");
                     self.leadership().hand_over_to(now, to);
                 }
             }
-            Some(_) => {}
             None => self.storage.hand_over_at = None,
         }
     }

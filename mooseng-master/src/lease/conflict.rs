@@ -115,6 +115,8 @@ impl<'a> Access<'a> {
         Rights::CACHE.when(leased) | delegated
     }
 
+    /// Recalls the conflicting rights of other sessions and, unless the request must wait, grants a read lease. Returns
+    /// whether the session has that lease.
     fn check(&mut self, inode: InodeId, may_be_inherited: bool, kind: FileKind) -> bool {
         if kind == FileKind::Directory && self.state.format_version() >= FormatVersion::SITES {
             let state = self.state;
@@ -144,6 +146,8 @@ impl<'a> Access<'a> {
 impl LeaseTable {
     /// Returns the leased objects of removed snapshots.
     pub(crate) fn in_removed_snapshots(&self, state: &MetaState) -> Vec<InodeId> {
+        // The objects of snapshots are numbered from `FIRST_COUNT` on, in pages of `PAGE_BITS` bits. Only the first
+        // leased inode of each page is checked, and it decides for the whole page.
         let next_page =
             |inode: InodeId| InodeId::from_raw((inode.raw() | ((1 << PAGE_BITS) - 1)).saturating_add(1));
         let first_from = |from: InodeId| self.holders.range(from..).next().map(|(inode, _)| *inode);

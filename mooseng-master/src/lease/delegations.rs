@@ -70,7 +70,7 @@ impl Delegations {
         self.content.by_inode.len() + self.attributes.by_inode.len()
     }
 
-    /// Records a delegation, unless there are already `limit` of its kind.
+    /// Records a delegation, unless there are already `limit` of its kind. Returns whether it was recorded.
     pub(super) fn insert(
         &mut self,
         inode: InodeId,

@@ -66,6 +66,8 @@ impl LeaseTable {
         self.grant_unless(false, session, inode, now)
     }
 
+    /// Returns whether the session holds a read lease afterwards. With `is_paused`, it keeps a valid one but gets no
+    /// new one.
     fn grant_unless(&mut self, is_paused: bool, session: SessionId, inode: InodeId, now: Duration) -> bool {
         let client = self.clients.get_mut(&session).filter(|client| client.is_live(now));
         let Some(client) = client.filter(|client| client.leases <= LEASES_MAX) else { return false };
@@ -114,16 +116,16 @@ impl LeaseTable {
         )
     }
 
-    /// Whether no other session may have the object cached.
+    /// Whether this session has a valid read lease on the object, and no other may have it cached.
     fn is_alone(&self, session: SessionId, inode: InodeId, now: Duration) -> bool {
-        let counts = |(holder, epoch): &(SessionId, u64)| {
+        let is_valid = |(holder, epoch): &(SessionId, u64)| {
             self.clients.get(holder).is_some_and(|client| client.epoch == *epoch && client.is_live(now))
         };
         self.unacknowledged(inode, now).next().is_none()
             && self.holders.get(&inode).is_some_and(|holders| {
                 holders
                     .iter()
-                    .all(|holder| if holder.0 == session { counts(holder) } else { !counts(holder) })
+                    .all(|holder| if holder.0 == session { is_valid(holder) } else { !is_valid(holder) })
             })
     }
 

@@ -46,12 +46,12 @@ impl LeaseTable {
             };
             let leased = sample(self.holders.get(&inode).into_iter().flatten())
                 .filter(is_valid)
-                .map(|holder| holder.0);
-            let recalled = self.unacknowledged(inode, now).map(|holder| holder.0);
+                .map(|(session, _)| *session);
+            let recalled = self.unacknowledged(inode, now).map(|(session, ..)| session);
             for session in leased.chain(recalled).filter(|session| Some(*session) != by) {
                 let number = self.unacknowledged.get(&(inode, session));
                 let is_awaited = number
-                    .is_some_and(|number| waits.acks.iter().any(|ack| ack.0 == session && ack.2 >= *number));
+                    .is_some_and(|number| waits.acks.iter().any(|(holder, _, awaited)| *holder == session && awaited >= number));
                 invariant!(is_awaited, "a change of {inode} is acknowledged while {session} may cache it");
             }
         }

@@ -61,7 +61,7 @@ impl Written {
         }
         ranges.sort_unstable_by_key(|range| range.start);
         let joined =
-            |some: &[Range<u64>]| Some(some.first()?.start..some.iter().map(|commit| commit.end).max()?);
+            |some: &[Range<u64>]| Some(some.first()?.start..some.iter().map(|range| range.end).max()?);
         Some(Self {
             attr,
             ranges: ranges.chunks(ranges.len().div_ceil(RANGES_MAX).max(1)).filter_map(joined).collect(),

@@ -56,12 +56,12 @@ pub(super) fn should_stop(groups: &Groups, group: &Group, now: Duration) -> Opti
 /// Whether a replica that was closed at `since` may be moved aside, after which the master can join the cell again. An
 /// empty replica must not take the place of a voter with the same member id.
 pub(super) fn may_discard(groups: &Groups, cell: CellId, since: Duration, now: Duration) -> bool {
-    let is_later = groups.reports().age(cell, now).is_some_and(|age| since + age < now);
+    let is_reported_since = groups.reports().age(cell, now).is_some_and(|age| since + age < now);
     let votes = |report: &CellReport| {
         report.masters.iter().any(|master| master.voter && master.number == own_number(groups))
     };
     groups.root().state().cell_map().was_removed(cell)
-        || (is_later && groups.reports().latest(cell).is_some_and(|report| !votes(report)))
+        || (is_reported_since && groups.reports().latest(cell).is_some_and(|report| !votes(report)))
 }
 
 /// Whether this master's copy of the root cell is current. A master that has just received a snapshot may see a cell as

@@ -76,7 +76,8 @@ impl Digests {
     /// Records the state's hash if the index is due. Call after every applied entry. A `digest` of 0 is unknown and is
     /// ignored.
     pub(crate) fn record(&mut self, index: u64, digest: u64) {
-        if self.own.add(index, digest) {
+        let is_new = self.own.add(index, digest);
+        if is_new {
             self.judged = None;
         }
     }

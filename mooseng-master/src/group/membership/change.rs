@@ -19,10 +19,12 @@ use crate::raft::{LogEntry, MembershipChange, Node, NodeConfig, Recovered, Role}
 impl Group {
     /// Proposes one change toward the desired membership. Returns whether there is nothing to do.
     pub(crate) fn reconcile_membership(&mut self, root: Option<&Self>, now: Duration) -> bool {
+        // A membership change is proposed without a ticket, so one may still be pending.
         if self.waiting.values().any(|(_, ticket)| ticket.is_none()) {
             return false;
         }
-        // Adding a member again in its role changes only its details, in every release.
+        // A new address is recorded by adding the member again in its role. In every release, that changes only its
+        // details.
         let again = |member: Member| {
             (
                 if member.voter {

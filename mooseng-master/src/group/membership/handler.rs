@@ -20,6 +20,7 @@ pub(crate) struct MembershipHandler<'a> {
     config: &'a GroupConfig,
     members: &'a Membership,
     state: &'a MetaState,
+    /// The parameters from the cell map; `None` for a cell that is not in it.
     assignment: Option<Assignment>,
     is_storeless: bool,
     membership: &'a mut MembershipState,
@@ -130,7 +131,8 @@ impl MembershipHandler<'_> {
         let has_lost = self.config.lost_group || self.membership.pending_joins(now).any(lost);
         // A cell that the map lists as being created has no data to lose.
         if has_lost && !self.assignment.is_some() {
-            if !std::mem::replace(&mut self.membership.logged_lost, true) {
+            if !self.membership.logged_lost {
+                self.membership.logged_lost = true;
                 tracing::error!(
                     "all masters have lost their data, and at least one moved its data aside as damaged or has `bootstrap = false`; refusing to bootstrap an empty file system in its place; if other masters still run, add them to `peers`; see docs/masters.md"
                 );
@@ -165,9 +167,10 @@ impl MembershipHandler<'_> {
         if join.name.len().max(join.address.len()) > TEXT_MAX || (!known && !self.membership.has_space(now)) {
             return;
         }
-        let fresh =
+        let has_new_address =
             self.membership.join_requests.get(&id.number()).is_none_or(|known| known.address != join.address);
-        // A learner that was admitted at a wrong address knows no member to send a claim to. It has no vote to protect.
+        // A learner that was admitted at a wrong address knows no member to send a claim to, so its join request counts
+        // as one. It has no vote to protect, so `u64::MAX` waives the check that its log is complete.
         if self.members.get(id).is_some_and(|member| !member.voter) {
             self.routes.receive_claim(
                 self.config,
@@ -185,7 +188,7 @@ impl MembershipHandler<'_> {
         let lost_group = join.lost_group;
         let join_request = JoinRequest { id, name, address, lost_group, received_at: now };
         self.membership.join_requests.insert(id.number(), join_request);
-        if fresh {
+        if has_new_address {
             self.effects.push(Effect::Relink);
         }
         if !self.is_outside() {
@@ -219,11 +222,11 @@ impl MembershipHandler<'_> {
             }
             return;
         }
-        let there = view.members.iter().any(|member| member.id == self.config.id);
+        let is_listed = view.members.iter().any(|member| member.id == self.config.id);
         let later = view.epoch == self.members.epoch && view.index > self.state.applied_index();
         if view.epoch > self.members.epoch {
             self.log_claimed_epoch(view.epoch)
-        } else if later && !there {
+        } else if later && !is_listed {
             self.leave_permanently(view.epoch)
         } else if later
             && self.cell() == CellId::ROOT
@@ -247,7 +250,8 @@ impl MembershipHandler<'_> {
     /// Logs an unconfirmed claim of a later epoch. Any peer could make one; a master of that epoch confirms it in its
     /// Hello reply.
     pub(super) fn log_claimed_epoch(&mut self, epoch: u64) {
-        if std::mem::replace(&mut self.membership.claimed_epoch, epoch) != epoch {
+        if self.membership.claimed_epoch != epoch {
+            self.membership.claimed_epoch = epoch;
             tracing::warn!(
                 epoch,
                 own = self.members.epoch,
@@ -297,6 +301,7 @@ impl MembershipHandler<'_> {
         let Some(&Acknowledged { index, term, epoch }) = hello.acknowledged.get(&self.cell()) else { return };
         // The group may have been started after the connection was made.
         let Some(&had) = hello.had.get(&self.cell()) else { return };
+        // A release without cells sends 0 here.
         let epoch = if epoch == 0 { hello.epoch } else { epoch };
         if epoch == self.members.epoch && term >= self.node.term() && index > had {
             self.lose_log(index, had);
@@ -306,7 +311,8 @@ impl MembershipHandler<'_> {
     /// Leaves service because the log is shorter than what this master acknowledged to the leader. Continuing would let
     /// it vote and count toward a majority without the acknowledged entries.
     fn lose_log(&mut self, acknowledged: u64, had: u64) {
-        if !std::mem::replace(&mut self.membership.removed, true) {
+        if !self.membership.removed {
+            self.membership.removed = true;
             let next = if self.assignment.is_some() {
                 "Remove it from the cell and add it again"
             } else {
@@ -321,7 +327,8 @@ impl MembershipHandler<'_> {
     }
 
     pub(crate) fn leave_permanently(&mut self, epoch: u64) {
-        if !std::mem::replace(&mut self.membership.removed, true) {
+        if !self.membership.removed {
+            self.membership.removed = true;
             if self.assignment.is_some() {
                 let why = format!("the cell's group continues without this master (epoch {epoch})");
                 return self.effects.push(Effect::LeftBehind(why));
