@@ -27,6 +27,7 @@ pub(crate) struct Step {
 
 impl Step {
     pub(crate) fn begin(tables: &mut Tables) -> Self {
+        // While this is `Some`, the tables record the prior row of each chunk that the command changes.
         tables.prior_chunks = Some(Default::default());
         Self {
             digest: tables.rows.digest,
@@ -46,10 +47,10 @@ impl Step {
                 "a refused command changed the state"
             );
         }
-        let next = |counters: &Counters| {
+        let next_ids = |counters: &Counters| {
             [counters.next_inode, counters.next_chunk, counters.next_session, counters.next_server.into()]
         };
-        let mut ids = next(&self.counters).into_iter().zip(next(&tables.counters));
+        let mut ids = next_ids(&self.counters).into_iter().zip(next_ids(&tables.counters));
         invariant!(ids.all(|(old, new)| old <= new), "ids would be issued again");
         invariant!(self.format_version <= tables.format_version, "the format version fell");
         for inode in inodes {
@@ -70,6 +71,7 @@ impl Step {
                 (None, _) => {}
             }
         }
+        // `Tables::validate` visits all sessions and locks, so the more there are, the fewer log entries run it.
         let interval = 1
             + (tables.windows.len() + tables.locks.files.len() + tables.locks.total().locks)
                 / ITEMS_PER_ENTRY;
@@ -77,11 +79,12 @@ impl Step {
     }
 }
 
-/// Whether a command may have created `lost+found`, or dropped a file's privileges, before it was refused.
+/// Whether a command may have created `lost+found`, or dropped a file's privileges, before it was refused. These
+/// preparations are the only changes that a refused command may leave.
 fn has_preparation(tables: &Tables, changed: &[InodeId]) -> bool {
-    let is_saving = !changed.is_empty()
+    let changed_lost_found = !changed.is_empty()
         && matches!(lost_found::find(tables), Ok(Some(directory)) if changed.contains(&directory));
-    is_saving || tables.context.confined.is_some_and(|(_, confinement)| confinement.actor().is_some())
+    changed_lost_found || tables.context.confined.is_some_and(|(_, confinement)| confinement.actor().is_some())
 }
 
 fn validate_chunk(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Violation> {
@@ -142,6 +145,7 @@ fn validate_regions(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(
 /// The sessions and locks, which are in memory.
 impl Validate for Tables {
     fn validate(&self) -> Result<(), Violation> {
+        // `windows` has an entry for each session that has not ended.
         for session in self.windows.keys() {
             invariant!(session.cell() == self.cell, "{session} belongs to another cell");
         }

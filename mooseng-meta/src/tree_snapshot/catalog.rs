@@ -8,7 +8,9 @@ use mooseng_types::{FileName, InodeId};
 use super::{Cover, Origin, PAGE_MASK, Schedule, TreeSnapshot, number_in_range};
 use crate::tree_job::{Job, Task};
 
-/// The pages that snapshots get. The first holds the `.snapshots` directories, and the last a number that no object may have.
+/// The objects of snapshots have inode numbers of their own, from `FIRST_COUNT` on. That range is divided into pages of
+/// `1 << PAGE_BITS` numbers, and snapshots get the pages given here. Two are left out: page 0 holds the `.snapshots`
+/// directories, and the last page contains a number that no object may have.
 const PAGES: std::ops::Range<u64> = 1..(((1 << 48) - FIRST_COUNT) >> PAGE_BITS) - 1;
 
 /// A `.snapshots` directory.
@@ -42,16 +44,19 @@ pub(crate) struct Catalog {
     pub(crate) counters: Counters,
     pub(crate) snapshots: BTreeMap<u64, TreeSnapshot>,
     pub(crate) temporary: BTreeSet<u64>,
+    /// The removed snapshots whose rows have not been swept yet.
     pub(crate) removed: BTreeSet<u64>,
     pub(crate) schedules: BTreeMap<InodeId, Schedule>,
     pub(crate) running_jobs: BTreeMap<u64, Job>,
     pub(crate) ended_jobs: BTreeMap<u64, Job>,
+    /// For each `.snapshots` directory, the offset of its inode number in page 0. `by_snapshots_dir` is the inverse.
     pub(crate) snapshots_dirs: BTreeMap<SnapshotsDir, u64>,
     pub(crate) by_snapshots_dir: BTreeMap<u64, SnapshotsDir>,
     /// The covers that the running entry has computed. A move does not add an object to a snapshot, so they stay valid.
     pub(crate) covers: BTreeMap<InodeId, Cover>,
     by_root: BTreeSet<(InodeId, u64)>,
     by_name: BTreeMap<(InodeId, FileName), u64>,
+    /// The number of each snapshot, by its first page.
     by_page: BTreeMap<u64, u64>,
 }
 
@@ -88,7 +93,7 @@ impl Catalog {
                 || task
                     .source()
                     .and_then(|source| self.original(source))
-                    .is_some_and(|origin| origin.0 == number)
+                    .is_some_and(|(snapshot, _)| snapshot == number)
         })
     }
 
@@ -127,7 +132,8 @@ impl Catalog {
         std::iter::successors(up_to(last), move |number| up_to(number.checked_sub(1)?))
     }
 
-    /// Returns the snapshot that has an inode number, and the number of the original.
+    /// For an inode number within a snapshot, returns that snapshot's number and the inode number of the original
+    /// object.
     pub(crate) fn original(&self, shown: InodeId) -> Option<(u64, InodeId)> {
         let page = shown.count().checked_sub(FIRST_COUNT)? >> PAGE_BITS;
         let (first, number) = self.by_page.range(..=page).next_back()?;
@@ -157,6 +163,8 @@ impl Catalog {
     pub(crate) fn free_pages(&self, count: u64) -> Option<u64> {
         let end_of = |(first, number): (&u64, &u64)| first + self.snapshots[number].pages.len() as u64;
         let next = self.counters.next_page.max(PAGES.start);
+        // A gap is sought at the starting page and directly after each later snapshot, first from `next`, then from the
+        // beginning.
         let from = |first: u64| std::iter::once(first).chain(self.by_page.range(first..).map(end_of));
         from(next).chain(from(PAGES.start)).find(|first| {
             first + count <= PAGES.end
@@ -167,6 +175,6 @@ impl Catalog {
     pub(crate) fn free_snapshots_dir(&self) -> Option<u64> {
         (0..=PAGE_MASK)
             .map(|step| (self.counters.next_snapshots_dir + step) & PAGE_MASK)
-            .find(|page| !self.by_snapshots_dir.contains_key(page))
+            .find(|offset| !self.by_snapshots_dir.contains_key(offset))
     }
 }
