@@ -154,6 +154,8 @@ impl TryFrom<pb::Attr> for Attributes {
         if attr.blocks.is_some_and(|blocks| blocks > Self::BLOCKS_MAX) {
             return Err(BadMessage { field: "blocks" });
         }
+        // A message states either `blocks` or a class. With `blocks`, the class must be 0, which then means "not
+        // stated".
         let class = u16::try_from(attr.class).ok().filter(|class| *class == 0 || attr.blocks.is_none());
         let class = class.ok_or(BadMessage { field: "class" })?;
         let mut decoded = Self::new(InodeId::from_raw(attr.inode), kind(attr.kind)?);

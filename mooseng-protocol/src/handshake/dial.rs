@@ -48,7 +48,8 @@ impl Dial {
     /// Chooses the first attempt. Fails if the caller has no usable credential.
     pub fn new(caller: &Caller) -> Result<Self, CallError> {
         let mut own = caller.clone();
-        // A confined node must not gain access to everything because its certificate has expired.
+        // A certificate with an export other than 0 confines the node to that export, whereas the shared key gives
+        // access to everything. Such a node must therefore not fall back to the key when its certificate expires.
         if caller.node().and_then(NodeTls::identity).is_some_and(|identity| identity.subject.export != 0) {
             own.key = None;
         }
@@ -179,8 +180,8 @@ impl Dial {
     /// Whether the server may change this node's certificate and policy. A shared client or admin key proves only that
     /// the server is one of its holders, which is enough for the first trust anchors alone.
     fn may_adopt(&self, node: &NodeTls, is_verified: bool, reply: &pb::HelloReply) -> bool {
-        // An administrator needs anchors only with a certificate. They would refuse the master that must replace an
-        // expired CA.
+        // An administrator needs trust anchors only if it is issued a certificate. Without one it adopts none, because
+        // they would make it refuse the master on which it must replace an expired CA.
         if !is_verified && self.caller.hello.role() == pb::Role::Admin && reply.chain.is_empty() {
             return false;
         }
@@ -195,7 +196,8 @@ impl Dial {
         let error = explain(peer, error);
         let is_denied = |refusal: Refusal| matches!(&error, CallError::Denied { reason, .. } if reason == refusal.label());
         let next = match (self.attempt, &error) {
-            // It does speak TLS, so it has only dropped the earlier handshake.
+            // The caller fell back to plaintext because its TLS handshake was cut off. A server that refuses plaintext
+            // does speak TLS, so it has merely dropped that handshake.
             (Attempt::Plaintext, _)
                 if is_denied(Refusal::Plaintext) && self.tried.contains(&Attempt::Key) =>
             {
@@ -259,7 +261,8 @@ fn explain(peer: &str, error: CallError) -> CallError {
     }
 }
 
-/// Another server may be trusted, and this one once it has renewed its certificate, so the error is not final.
+/// Reports a refused server certificate as `Unavailable`, which is not final: another server may be trusted, and so may
+/// this one once it has renewed its certificate.
 pub(crate) fn untrusted(socket: &Socket, refusal: &Refusal) -> CallError {
     let peer = match socket.peer_address() {
         Ok(address) => address.to_string(),

@@ -43,7 +43,8 @@ impl Registrar {
             return Ok(());
         }
         let Some(policy) = node.policy() else { return Ok(()) };
-        // The policy that a machine gets when it joins has no record.
+        // Chunkservers keep the policy's record for masters that are restored from a backup. The policy that a machine
+        // gets when it joins lacks the record, so it is sent again even if its version is current.
         let lacks_record = admitted.peer.role == Role::Chunkserver
             && hello.policy_record.is_empty()
             && !policy.message().record.is_empty();
@@ -94,6 +95,7 @@ impl Registrar {
         let Some(authority) = self.trusted_authority(node) else { return Ok(false) };
         node.expect_host(host);
         let is_due = node.identity().is_none_or(|own| {
+            // The first CA of a policy is the one that issues new certificates.
             let is_first =
                 |policy: &tls::Policy| policy.message().authorities.first() == Some(authority.certificate());
             let is_superseded = own.authority != tls::fingerprint(authority.certificate())

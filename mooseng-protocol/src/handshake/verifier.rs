@@ -78,7 +78,8 @@ impl Verifier<'_> {
             Some(policy) => tls::continues_in_plaintext(Some(policy), self.region, &peer),
             None => predates_tls && peer.role != Role::Admin,
         };
-        // The newer policy may require encryption.
+        // If this server's policy is behind the caller's, the connection stays encrypted, since the newer one may
+        // require it.
         peer.encrypted &= is_behind || !is_plaintext;
         Ok(Admitted { peer, agreed, is_outgoing: false, policy })
     }

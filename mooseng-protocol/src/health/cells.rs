@@ -90,9 +90,12 @@ pub(super) fn cells(map: &pb::CellMap) -> Vec<Finding> {
     map.cells.iter().filter(|cell| cell.cell != 0).flat_map(named).collect()
 }
 
-/// A restore or a forced recovery leaves one voter. A cell that was created with one is still in its first epoch.
+/// Warns of a cell that a restore or a forced recovery has left with one voter, although another master could vote. A
+/// cell that was created with one voter is still in its first epoch, and gets no warning.
 fn sole_voter(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Finding> {
-    leading_report(cell).filter(|report| report.epoch > 1)?;
+    if leading_report(cell)?.epoch <= 1 {
+        return None;
+    }
     let mut voters = cell.masters.iter().filter(|master| master.voter);
     let sole = voters.next()?;
     if voters.next().is_some() {

@@ -45,6 +45,7 @@ impl<'a> Member<'a> {
     pub fn state(&self) -> &'static str {
         let alone =
             leading_report(self.cell).map_or("unknown", |_| super::Completeness::of(self.cell).state());
+        // The list runs from best to worst, and any other state is worse than all of them.
         let rank = |state: &&str| {
             ["ok", "checking", "initializing", "lagging"]
                 .iter()
@@ -80,10 +81,12 @@ impl<'a> Member<'a> {
         lag.chain(skew).chain(self.conflicts()).collect()
     }
 
-    /// All members have the same conflicts in the end, so only the first of those with the most reports them.
+    /// All members have the same conflicts in the end, so only one reports them: the first of those that count the
+    /// most.
     fn conflicts(&self) -> Option<Finding> {
         let count = |cell: &pb::CellInfo| Some(leading_report(cell)?.shared.as_ref()?.conflicts);
         let members = self.map.cells.iter().filter(|cell| cell.junction == self.cell.junction);
+        // Of equal maxima, `max_by_key` returns the last, which after `rev` is the first member.
         let most = members
             .rev()
             .max_by_key(|member| count(member))

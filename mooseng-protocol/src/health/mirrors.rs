@@ -34,6 +34,7 @@ impl<'a> Mirror<'a> {
     #[must_use]
     pub fn of(map: &pb::CellMap, cell: &'a pb::CellInfo) -> Option<Self> {
         let primary = map.junctions.iter().find(|junction| junction.id == cell.junction)?.primary;
+        // The junction of a shared directory has no primary, which it states as 0.
         (primary != 0 && primary != cell.cell).then(|| Self::following(cell, primary))
     }
 
@@ -85,7 +86,8 @@ impl<'a> Mirror<'a> {
         Some(Finding::warning("MIRROR_BEHIND", self.lag("the mirror", "its primary")?))
     }
 
-    /// A failed round is no finding while the recovery point is recent: the next round may succeed.
+    /// Describes how `subject` is behind `source`; `None` if there is nothing to report. A failed round alone is not
+    /// reported while the recovery point is recent, because the next round may succeed.
     pub(super) fn lag(&self, subject: &str, source: &str) -> Option<String> {
         let why = match self.last_error() {
             Some(error) => format!(": {error}"),

@@ -15,6 +15,7 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
     let is_down = |master: &pb::MasterStatus| master.voter && master.role == "unreachable";
     let voters = masters.iter().filter(|master| master.voter).count();
     let reachable = voters - masters.iter().filter(|master| is_down(master)).count();
+    // How many more voters may fail; `None` if the quorum is already lost.
     let spare = reachable.checked_sub(voters / 2 + 1);
     let mut found = Vec::new();
     if masters.is_empty() {

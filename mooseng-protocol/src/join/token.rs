@@ -27,8 +27,12 @@ impl Roles {
 
     /// Returns `None` if there is no role, or if one is the administrator's.
     pub fn of(roles: impl IntoIterator<Item = Role>) -> Option<Self> {
-        let add = |bits: u32, role| Some(bits | 1 << Self::ORDER.iter().position(|other| *other == role)?);
-        Self::from_bits(roles.into_iter().try_fold(0, add)?)
+        let mut bits = 0_u32;
+        for role in roles {
+            let bit = Self::ORDER.iter().position(|other| *other == role)?;
+            bits |= 1 << bit;
+        }
+        Self::from_bits(bits)
     }
 
     /// Converts the roles of a message; `None` unless they form a valid set.

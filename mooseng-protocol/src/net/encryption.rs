@@ -71,8 +71,9 @@ impl std::fmt::Debug for TlsSession {
 
 /// TLS on one socket, from the start of the handshake.
 pub(super) struct Encryption {
+    /// The handshake in progress; `None` once it has ended or failed.
     negotiation: Mutex<Option<Box<Negotiation>>>,
-    /// Set when the handshake ends; `None` if the caller did not use TLS.
+    /// Set when the handshake succeeds. It holds `None` if the caller did not use TLS.
     outcome: OnceLock<Option<Box<Channel>>>,
 }
 
@@ -125,7 +126,7 @@ pub(super) struct Channel {
     receiver: Mutex<Receiver>,
     /// Both sides have agreed to use the bare socket.
     in_plaintext: AtomicBool,
-    /// A read returns without data from the kernel.
+    /// The next read can return at once, without needing data from the kernel.
     buffered: AtomicBool,
     /// The last read emptied the kernel's receive queue.
     drained: AtomicBool,
@@ -190,7 +191,7 @@ impl Channel {
 
     /// Takes what the kernel has received, without blocking. Returns whether a read would now return at once.
     pub(super) fn poll_input(&self, socket: BorrowedFd<'_>) -> bool {
-        // If another thread is reading, the kernel's readiness is the best answer.
+        // The caller has found the socket readable. If another thread holds the receiver, that is the best answer.
         let Some(mut receiver) = self.receiver.try_lock() else { return true };
         let ready = receiver.poll(socket, &self.keys);
         self.buffered.store(ready, Ordering::Release);

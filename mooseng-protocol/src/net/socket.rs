@@ -62,7 +62,8 @@ impl Socket {
         let socket = Self::dial(address)?;
         let mut left = timeout;
         while !socket.is_connected()? {
-            if left.is_zero() || left < timeout && !keep_waiting() {
+            let has_waited = left < timeout;
+            if left.is_zero() || (has_waited && !keep_waiting()) {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let wait = left.min(slice);
@@ -158,7 +159,13 @@ impl Socket {
         while !self.handshake()? {
             let left = timeout.saturating_sub(started.elapsed());
             let event = if self.handshake_wants_write() { PollFlags::OUT } else { PollFlags::IN };
-            if left.is_zero() || !self.wait_for(event, left.min(slice))? && left > slice && !keep_waiting() {
+            let gives_up = if left.is_zero() {
+                true
+            } else {
+                let is_ready = self.wait_for(event, left.min(slice))?;
+                !is_ready && left > slice && !keep_waiting()
+            };
+            if gives_up {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"));
             }
         }
@@ -338,6 +345,7 @@ impl Socket {
                 Err(Errno::INTR) => 0,
                 Err(error) => return Err(error.into()),
             };
+            // `poll_input` moves what the kernel has received into the TLS buffer, to see whether a record is complete.
             let is_ready = |place: &usize| {
                 let socket = sockets[*place];
                 socket.has_buffered()
@@ -375,7 +383,7 @@ impl Socket {
         if !self.wait_writable(timeout)? {
             return Ok(0);
         }
-        // A third is free, and the kernel's bookkeeping takes some of it.
+        // A writable socket has a third of its buffer free, but the kernel's bookkeeping takes some of that.
         Ok(sockopt::socket_send_buffer_size(&self.tcp)? / 4)
     }
 

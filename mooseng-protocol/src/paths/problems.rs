@@ -32,6 +32,8 @@ impl PathTable {
         problems
     }
 
+    /// Returns this node's problem with the server whose first address is `first`. A maximum age of `Duration::MAX`
+    /// keeps the resolver from looking up a working name again.
     fn problem_with(
         &self,
         first: &str,
@@ -41,7 +43,8 @@ impl PathTable {
     ) -> Option<PathProblem> {
         let probed = called.probed?;
         let paths = self.resolve(first, resolver, Duration::MAX, now).paths;
-        // The faults of the addresses that this node prefers to the one that it uses, and that one's.
+        // The loop goes through the addresses in the order of preference, and stops at the first usable one, `used`.
+        // `faults` collects the faults up to and including that address.
         let mut faults = Vec::new();
         let mut used = None;
         for (kind, address) in self.addresses(first) {
@@ -61,6 +64,7 @@ impl PathTable {
         }
         let has = |fault: PathFault| faults.iter().any(|(_, found)| found.fault() == fault);
         let storage = faults.first().filter(|(kind, _)| *kind == AddressKind::Storage);
+        // If the probes have found nothing to report, the lookup of a name may still be failing.
         let Some(began) = called.faulty_since else {
             let address = storage.map_or(used?, |(_, storage)| storage.address.clone());
             return name_problem(first, &address, resolver, Duration::MAX, now);

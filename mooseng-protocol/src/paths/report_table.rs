@@ -16,7 +16,8 @@ use crate::schema::{ExchangePathsReply, ExchangePathsRequest, PathProblem, PathR
 
 /// A node that has missed two exchanges is down, or cannot reach this master.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// How long a server must have been up while a path to it failed. A restart fails a probe, too.
+/// A path counts as faulty only if its server was up for this long while the path failed, because a probe also fails
+/// while the server restarts.
 const EVIDENCE_MIN: Duration = Duration::from_secs(2);
 /// The most nodes whose problems are kept.
 const REPORTS_MAX: usize = 1024;
@@ -149,6 +150,7 @@ impl ReportTable {
     /// Returns the problem with its server's name, if this master has heard that server while the problem lasted.
     fn prove(&self, problem: &PathProblem, arrived: Duration, now: Duration) -> Option<PathProblem> {
         let listed = self.servers.get(&problem.server)?;
+        // The report states both times as ages, which count back from its arrival.
         let began = arrived.saturating_sub(Duration::from_millis(problem.began_ms));
         let confirmed = arrived.saturating_sub(Duration::from_millis(problem.confirmed_ms));
         let overlap = confirmed.min(listed.heard).saturating_sub(began.max(listed.heard_since));
@@ -189,6 +191,7 @@ fn check_limits(request: &ExchangePathsRequest) -> Result<(), BadMessage> {
     let is_too_large = |problem: &PathProblem| {
         let addresses = problem.faults.iter().map(|fault| &fault.address);
         let mut texts = addresses.chain([&problem.server, &problem.name]);
+        // Besides its other addresses, a server has its first address and a storage address.
         problem.faults.len() > OTHER_ADDRESSES_MAX + 2 || texts.any(|text| text.len() > TEXT_MAX)
     };
     if request.problems.len() > PROBLEMS_MAX || request.problems.iter().any(is_too_large) {

@@ -49,10 +49,11 @@ pub(super) struct CalledServer {
     role: Role,
     /// The result of the last probe.
     pub(super) diagnosis: Diagnosis,
-    /// Where attempts have failed since.
+    /// The sockets to which attempts to connect have failed since that probe.
     avoided: BTreeSet<SocketAddr>,
     used: Duration,
     pub(super) probed: Option<Duration>,
+    /// When the next probe is due; `None` if none is wanted. Beginning a probe clears it.
     probe_due: Option<Duration>,
     /// Since when every probe has found a fault that the masters must hear of.
     pub(super) faulty_since: Option<Duration>,
@@ -120,7 +121,8 @@ impl PathTable {
         if server.storage.is_empty() {
             return addresses;
         }
-        // Each region has a storage network of its own. Heartbeats stay on the clients' network, and so test it.
+        // Each region has a storage network of its own, and only servers of the same role prefer it. A chunkserver's
+        // heartbeats to the masters thus stay on the clients' network, and test it.
         let is_peer = |own: &ServerAddresses| own.role == server.role && own.region == server.region;
         if self.own.as_ref().is_some_and(|own| is_peer(own) && !own.storage.is_empty()) {
             addresses.insert(0, (AddressKind::Storage, server.storage.clone()));
@@ -148,6 +150,8 @@ impl PathTable {
             choices.is_pending |= lookup.is_pending();
             let is_doubtful = lookup.is_pending() || lookup.faulty_since.is_some();
             let mut sockets = lookup.sockets;
+            // If the name does not resolve reliably, the address at which the masters have seen the server is tried
+            // too.
             if kind == AddressKind::First && is_doubtful {
                 sockets
                     .extend(self.server(first).and_then(|server| server.seen_at.parse::<SocketAddr>().ok()));
@@ -203,6 +207,7 @@ impl PathTable {
         });
         called.used = now;
         called.avoided.retain(|socket| choices.paths.iter().any(|path| path.socket == *socket));
+        // Once every path has failed, the attempts start over.
         if called.avoided.len() == choices.paths.len() {
             called.avoided.clear();
         }
@@ -260,6 +265,7 @@ impl PathTable {
         let is_faulty = best.is_none_or(|best| {
             fault_of(best) != PathFault::None || (prefers_storage && best.kind != AddressKind::Storage)
         });
+        // `begin_probe` cleared `probe_due`, so it is set only if another probe was asked for while this one ran.
         let was_asked_for = called.probe_due.is_some();
         let interval = if is_faulty || was_asked_for {
             Some(PROBE_INTERVAL)

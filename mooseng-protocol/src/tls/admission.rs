@@ -44,10 +44,12 @@ pub fn admit(policy: Option<&Policy>, peer: &Peer, accept_revoked_keys: bool) ->
         None => shared_key_of(peer.role),
         Some(identity) => {
             admit_certificate(policy, identity, peer.address)?;
-            // Servers enrol with the server key, so its revocation would otherwise stop the cluster.
-            Some(identity.subject.enrolled_with)
-                .filter(|key| *key != SharedKey::Server)
-                .unwrap_or(SharedKey::None)
+            // Revoking a shared key also refuses the certificates that were enrolled with it. The server key is exempt:
+            // servers enrol with it, so its revocation would otherwise stop the cluster.
+            match identity.subject.enrolled_with {
+                SharedKey::Server => SharedKey::None,
+                key => key,
+            }
         }
     };
     if policy.is_key_revoked(key) && !accept_revoked_keys {
@@ -63,6 +65,7 @@ fn admit_certificate(policy: &Policy, identity: &Identity, address: Option<IpAdd
     if !policy.trusts(&identity.authority) {
         return Err(Refusal::UnknownAuthority);
     }
+    // Export 0 means that the certificate is not confined to an export.
     let export = identity.subject.export;
     if export != 0 && !policy.export(export).ok_or(Refusal::UnknownExport(export))?.allows(address) {
         return Err(Refusal::Network(address.map(|address| address.to_canonical())));

@@ -124,7 +124,8 @@ pub fn read_pem(path: &Path) -> Result<Zeroizing<String>, PkiError> {
     let file = File::open(path).map_err(failed)?;
     let size = file.metadata().map_err(failed)?.len().min(FILE_BYTES_MAX);
     let mut bytes = Zeroizing::new(Vec::with_capacity(size as usize + 1));
-    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 > FILE_BYTES_MAX {
+    let length = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
+    if length as u64 > FILE_BYTES_MAX {
         return Err(in_file(path, format!("it is larger than {} MiB; check the path", FILE_BYTES_MAX >> 20)));
     }
     let text =
@@ -147,9 +148,15 @@ fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), PkiError> {
             return Err(io::Error::other("it is not a regular file"));
         }
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        // When root renews a daemon's file, the daemon must still be able to read it.
-        let kept = old.filter(|old| fchown(&file, Some(old.uid()), Some(old.gid())).is_ok());
-        file.set_permissions(Permissions::from_mode(mode | kept.map_or(0, |old| old.mode() & 0o040)))?;
+        // When root renews a daemon's file, the daemon must still be able to read it. The new file therefore gets the
+        // old one's owner and group and, if that succeeds, the group's read permission.
+        let mut group_read = 0;
+        if let Some(old) = old
+            && fchown(&file, Some(old.uid()), Some(old.gid())).is_ok()
+        {
+            group_read = old.mode() & 0o040;
+        }
+        file.set_permissions(Permissions::from_mode(mode | group_read))?;
         file.write_all(content)?;
         file.sync_all()?;
         fs::rename(&temporary, &target)?;

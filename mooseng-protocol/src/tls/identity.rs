@@ -42,6 +42,7 @@ impl Identity {
         Ok(Self {
             subject,
             node: NodeId::of_public_key(&leaf.public_key),
+            // The issuer has set `not_before` back by `CLOCK_SKEW_S`.
             issued: TimeNs::from_timespec(unix_s(leaf.not_before) + CLOCK_SKEW_S, 0),
             expires: TimeNs::from_timespec(unix_s(leaf.not_after), 0),
             authority: chain.get(1).map(|issuer| fingerprint(issuer.as_ref())).unwrap_or_default(),

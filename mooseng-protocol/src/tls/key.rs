@@ -103,7 +103,8 @@ impl NodeKey {
 
     /// Signs the body of a certificate or a request.
     pub(super) fn sign(&self, body: &impl Encode) -> Result<BitString, PkiError> {
-        let signer = self.0.signer.choose_scheme(&[self.0.scheme.0]);
+        let (scheme, _) = self.0.scheme;
+        let signer = self.0.signer.choose_scheme(&[scheme]);
         let body = body.to_der()?;
         let signature = signer.and_then(|signer| signer.sign(&body).ok()).ok_or_else(no_randomness)?;
         Ok(BitString::from_bytes(&signature)?)

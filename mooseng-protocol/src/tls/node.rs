@@ -78,7 +78,8 @@ pub struct NodeTls {
     options: NodeOptions,
     current: RwLock<Arc<Snapshot>>,
     generation: AtomicU64,
-    /// Serializes changes, so that readers never wait for the disk. True while the file lacks one of them.
+    /// Serializes changes. It is separate from `current`, so that readers never wait for the disk. The value is true
+    /// while the identity file lacks a change, because writing it has failed.
     changing: Mutex<bool>,
     subscribers: Mutex<Vec<Subscriber>>,
     /// The certificate with which the node started, if that is for another host.
@@ -263,6 +264,8 @@ impl NodeTls {
         }
     }
 
+    /// Runs `edit` on a copy of the state. If `edit` returns true, for "changed", publishes the copy, after writing it
+    /// to the identity file if `store` is set. Returns what `edit` returned.
     fn change(
         &self,
         store: bool,
@@ -368,10 +371,12 @@ impl Snapshot {
 }
 
 impl State {
+    /// Adopts the parts of `update` that are newer. Returns whether the state has changed.
     fn apply(&mut self, update: Update, now: TimeNs) -> Result<bool, PkiError> {
         let mut changed = false;
         if let Some(policy) = update.policy {
             let version = policy.version.map(PolicyVersion::from).unwrap_or_default();
+            // Of two policies with the same version, one with a record replaces one without.
             let rank = (version, !policy.record.is_empty());
             if self
                 .trust
@@ -396,8 +401,10 @@ impl State {
         if new.node != self.key.node() {
             return Err(invalid("the issued certificate is for another key"));
         }
-        // A stored certificate always loads, because nothing has set the cluster by then.
-        if *self.trust.cluster.get_or_insert(new.subject.cluster) != new.subject.cluster {
+        // Unless the cluster is set, the first certificate sets it. The certificate that `open` loads thus always
+        // passes.
+        let cluster = *self.trust.cluster.get_or_insert(new.subject.cluster);
+        if cluster != new.subject.cluster {
             return Err(invalid("the issued certificate is for another cluster"));
         }
         if self.identity.as_ref().is_none_or(|own| self.rank(&new, now) >= self.rank(own, now)) {
@@ -418,6 +425,8 @@ impl State {
         )
     }
 
+    /// Adopts what is newer in the identity file. A file with another key replaces this node's identity only if its
+    /// certificate has not expired and has the same scope. Returns whether the state has changed.
     fn merge(&mut self, file: IdentityFile, now: TimeNs) -> Result<bool, PkiError> {
         let IdentityFile { key, chain, policy, token_key } = file;
         let replaced = key.node() != self.key.node();
@@ -442,12 +451,15 @@ impl State {
         let mut newest = self.clone();
         if let Some(file) = IdentityFile::load(path)? {
             if file.key.node() == self.key.node() {
-                // A file of another cluster does not merge, and is overwritten. So is a certificate of the same second.
+                // A file of another cluster does not merge, and is overwritten. Of two certificates of equal rank, such
+                // as two from the same second, the one applied last wins, so this node's own is applied again after the
+                // merge.
                 let own = Update { chain: self.chain.clone(), ..Update::default() };
                 if newest.merge(file, now).and_then(|_| newest.apply(own, now)).is_err() {
                     newest = self.clone();
                 }
             } else if !file.chain.is_empty() {
+                // Another process has replaced the identity by one with another key, which must stay.
                 return Ok(());
             }
         }

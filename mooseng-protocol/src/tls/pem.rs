@@ -29,6 +29,7 @@ pub(super) fn append(out: &mut String, label: &str, content: &[u8]) {
     out.extend(["-----BEGIN ", label, "-----\n"]);
     for line in content.chunks(LINE_BYTES) {
         for group in line.chunks(3) {
+            // Base64: three bytes form a word of 24 bits, which gives four digits. A short group is padded with `=`.
             let word = (0..3).fold(0, |word, at| word << 8 | usize::from(*group.get(at).unwrap_or(&0)));
             for at in 0..4 {
                 let digit = ALPHABET[word >> (18 - 6 * at) & 63];
@@ -78,6 +79,7 @@ fn boundary<'a>(line: &'a str, prefix: &str) -> Option<&'a str> {
     line.strip_prefix(prefix)?.strip_suffix("-----")
 }
 
+/// Decodes base64; `None` if it is invalid.
 fn decode(lines: &[&str]) -> Option<Zeroizing<Vec<u8>>> {
     // Allocated once, so that growing leaves no copy of a key behind.
     let mut out = Zeroizing::new(Vec::with_capacity(lines.iter().map(|line| line.len()).sum()));
@@ -91,6 +93,7 @@ fn decode(lines: &[&str]) -> Option<Zeroizing<Vec<u8>>> {
             padded = true;
             continue;
         }
+        // The low `bits` bits of `word` have not been output yet. A digit after the padding is invalid.
         word = (word << 6 | ALPHABET.iter().position(|known| *known == digit && !padded)?) & 0xffff;
         bits += 6;
         if bits >= 8 {

@@ -75,7 +75,8 @@ impl Trust {
     /// Without anchors in the policy, the caller must have verified the chain against the pinned ones.
     fn verify(&self, chain: &[CertificateDer<'_>], now: TimeNs) -> Result<Identity, Refusal> {
         let identity = Identity::of_der(chain);
-        // First, so that a revoked node does not take another refusal as a reason to enrol again.
+        // Revocation is checked first: after some other refusals, such as expiry, a node enrols again, which a revoked
+        // node must not do.
         if identity
             .as_ref()
             .is_ok_and(|identity| self.policy.as_ref().is_some_and(|p| p.is_revoked(identity.node)))

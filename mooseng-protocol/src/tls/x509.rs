@@ -236,6 +236,7 @@ fn host_names(announced: &str) -> der::Result<Vec<GeneralName>> {
         IpAddr::V4(address) => OctetString::new(address.octets().to_vec()).map(GeneralName::IpAddress),
         IpAddr::V6(address) => OctetString::new(address.octets().to_vec()).map(GeneralName::IpAddress),
     };
+    // `own` is the name for the host itself, if it can have one. A `local` host also gets `localhost` and 127.0.0.1.
     let (own, local) = match host.parse::<IpAddr>() {
         Ok(ip) => ((!ip.is_unspecified()).then(|| address(ip)), ip.is_loopback() || ip.is_unspecified()),
         Err(_) => {

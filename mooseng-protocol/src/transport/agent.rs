@@ -54,9 +54,10 @@ impl Drop for Agent {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::Release);
         self.endpoint.wake();
-        // The last owner may be the thread itself, through `masters`.
-        if let Some(thread) =
-            self.thread.take().filter(|thread| thread.thread().id() != thread::current().id())
+        // The `masters` closure may hold the last reference to the agent, which is then dropped on its own thread. A
+        // thread cannot join itself.
+        if let Some(thread) = self.thread.take()
+            && thread.thread().id() != thread::current().id()
         {
             thread.thread().unpark();
             drop(thread.join());
@@ -73,6 +74,7 @@ struct Worker {
 impl Worker {
     fn run(&self, masters: &dyn Fn() -> Vec<String>) {
         let mut failures = 0u32;
+        // Whether a peer has reported a newer policy, which this node has yet to fetch.
         let mut is_stale = false;
         let mut stored = Instant::now();
         while self.is_running() {
@@ -85,12 +87,15 @@ impl Worker {
                 // Another process may have renewed the file. If it is unreadable, the certificate in memory is renewed.
                 drop(self.endpoint.node().reload());
             }
-            if !self.is_running() || !is_stale && !self.is_renewal_due() {
+            if !self.is_running() || (!is_stale && !self.is_renewal_due()) {
                 failures = 0;
                 continue;
             }
             match self.refresh(&masters()) {
-                Ok(()) => (failures, is_stale) = (0, false),
+                Ok(()) => {
+                    failures = 0;
+                    is_stale = false;
+                }
                 Err(error) => {
                     failures = failures.saturating_add(1);
                     if failures > 1 && failures.is_power_of_two() && self.is_running() {

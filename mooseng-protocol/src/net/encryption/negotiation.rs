@@ -33,6 +33,7 @@ pub(in crate::net) struct Negotiation {
     input: Vec<u8>,
     /// The bytes of the input that rustls has seen. It gets one record at a time, and none after the handshake.
     offered: usize,
+    /// All bytes received so far, including those that rustls has consumed and that have left `input`.
     received: usize,
     output: Vec<u8>,
 }
@@ -127,6 +128,8 @@ impl Negotiation {
     /// Passes the next record to rustls, or receives more of it.
     fn receive(&mut self, socket: BorrowedFd<'_>) -> io::Result<()> {
         let next = &self.input[self.offered..];
+        // While nothing has been consumed, `input` begins with the peer's first byte, which shows whether it speaks
+        // TLS.
         if self.received == self.input.len()
             && !matches!(self.input.first(), None | Some(&(HANDSHAKE | ALERT)))
         {
@@ -170,6 +173,7 @@ impl Negotiation {
 
     /// Sends the alert that gives the peer the reason for `error`.
     fn refuse(&mut self, socket: BorrowedFd<'_>, error: Error) -> io::Error {
+        // rustls has queued the alert, and each step moves some of that queue into `output`.
         while self.common().is_some_and(CommonState::wants_write) && self.step().is_ok() {}
         // The peer may have disconnected, which is harmless.
         drop(self.send(socket));
@@ -212,6 +216,7 @@ fn handle<Data>(
     let more = status.state.and_then(|state| match state {
         ConnectionState::EncodeTlsData(mut data) => {
             let start = output.len();
+            // Encoding into an empty buffer fails with the size that is needed.
             if let Err(EncodeError::InsufficientSize(size)) = data.encode(&mut []) {
                 output.resize(start + size.required_size, 0);
                 data.encode(&mut output[start..]).map_err(|_| Error::EncryptError)?;
@@ -270,6 +275,7 @@ impl KeyLog for ExporterSecret {
 fn channel_binding(suite: &Tls13CipherSuite, secret: &OkmBlock) -> Result<[u8; 32], Error> {
     let empty = suite.common.hash_provider.hash(&[]);
     let context = empty.as_ref();
+    // Encodes `HkdfLabel` (RFC 8446, section 7.1).
     let info = |length: usize, label: &[u8]| {
         [&[0, length as u8, label.len() as u8], label, &[context.len() as u8], context].concat()
     };

@@ -41,6 +41,7 @@ pub(super) struct Receiver {
     trailer: usize,
     /// An incomplete handshake message.
     message: Vec<u8>,
+    /// The number of consecutive records that carried no data.
     without_data: u32,
     state: State,
     /// The alert that the failure calls for, until it is taken.
@@ -112,6 +113,7 @@ impl Receiver {
                 State::Plaintext if self.input.is_empty() => {
                     return receive(socket, into, RecvFlags::empty());
                 }
+                // Buffered plaintext is handed out as if it had been decrypted.
                 State::Plaintext => self.decrypted = self.input.len(),
                 State::Closed => break,
                 State::Failed(error) => return Err(failure(error.clone())),
@@ -151,6 +153,7 @@ impl Receiver {
         self.prepare(keys)
     }
 
+    /// Whether the input begins with something other than an encrypted record, whose outer type is always `DATA`.
     fn has_other_bytes(&mut self) -> bool {
         self.input.filled().first().is_some_and(|first| *first != DATA)
     }
@@ -246,6 +249,7 @@ impl Receiver {
     }
 
     fn handle_messages(&mut self, keys: &KeySchedule) -> Result<(), Error> {
+        // A handshake message begins with its type and a length of three bytes.
         while let Some((&[kind, a, b, c], rest)) = self.message.split_first_chunk() {
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
             if length > MESSAGE_MAX {

@@ -76,7 +76,9 @@ impl Sender {
                 sealed.map_err(failure)?;
             }
             let sent = send(socket, self.output.filled(), flags);
-            written += sent.as_ref().map_or(0, |sent| self.advance(*sent));
+            if let Ok(count) = &sent {
+                written += self.advance(*count);
+            }
             if !self.output.is_empty() && (written > 0 || sent.is_err()) {
                 self.expected = self.next_bytes(slices, written);
                 // As with a bare socket, the next call reports an error that follows progress.
@@ -89,9 +91,12 @@ impl Sender {
 
     /// Sends `alert` unless a write is incomplete, and refuses further writes.
     pub(super) fn close(&mut self, socket: BorrowedFd<'_>, alert: AlertDescription) {
-        if std::mem::replace(&mut self.closed, true) || !self.is_flushed() {
+        let was_closed = self.closed;
+        self.closed = true;
+        if was_closed || !self.is_flushed() {
             return;
         }
+        // The alert levels of TLS are 1 for a warning and 2 for a fatal error.
         let level = if alert == AlertDescription::CloseNotify { 1 } else { 2 };
         self.output.reserve(SMALL);
         if self.seal_message(ALERT, &[level, alert.into()]).is_ok() {
@@ -140,6 +145,7 @@ impl Sender {
         while self.unreported > 0 {
             let first = self.unreported.min(CONTENT_MAX);
             let later = self.unreported - first;
+            // The first record is fully sent once the output holds no more than the records of the `later` data.
             if self.output.len() > later + later.div_ceil(CONTENT_MAX) * OVERHEAD {
                 break;
             }
