@@ -96,6 +96,7 @@ pub(crate) fn set_document(call: &Call, bucket: &str, xattr: &str, xml: Option<V
     } else if let Err(error) = bucket.remove_xattr("/", xattr)
         && bucket.xattr("/", xattr)?.is_some()
     {
+        // A failed removal is an error only if the attribute is still there.
         return Err(error.into());
     }
     Ok(())
@@ -103,12 +104,13 @@ pub(crate) fn set_document(call: &Call, bucket: &str, xattr: &str, xml: Option<V
 
 pub(crate) fn delete(call: &mut Call, input: dto::DeleteBucketInput) -> Result<dto::DeleteBucketOutput> {
     let bucket = call.bucket(&input.bucket)?;
+    // Returns `false` if the directory is not empty.
     let remove = || match call.fs.remove_dir(&input.bucket) {
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Ok(false),
         removed => removed.map(|()| true),
     };
     if !remove()? {
-        // A bucket that has objects must keep its uploads.
+        // The first sweep only checks that there are no objects, because a bucket that has some must keep its uploads.
         sweep(&bucket, 0, false)?;
         Upload::each(&bucket, |upload| upload.discard())?;
         crate::uploads::remove_empty_staging(&bucket);
@@ -118,7 +120,8 @@ pub(crate) fn delete(call: &mut Call, input: dto::DeleteBucketInput) -> Result<d
     Ok(Default::default())
 }
 
-/// Fails unless a tree has only directories that are no objects. With `removes`, removes them.
+/// Fails unless a tree holds nothing but directories that are not S3 objects themselves. With `removes`, also removes
+/// them. Each level takes at least two bytes of a key, which bounds the depth.
 fn sweep(directory: &FileSystem, depth: usize, removes: bool) -> Result<()> {
     for entry in directory.read_dir("/")? {
         let entry = entry?;

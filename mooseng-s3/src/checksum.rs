@@ -126,6 +126,7 @@ impl Checksum {
             self.value += &format!("-{}", parts.len());
             return;
         }
+        // CRCs are combined as `u64`, of which a 32-bit CRC leaves the four leading bytes unused.
         let (algorithm, unused) = match &self.algorithm[..] {
             "crc32" => (CrcAlgorithm::Crc32IsoHdlc, 4),
             "crc32c" => (CrcAlgorithm::Crc32Iscsi, 4),

@@ -6,6 +6,7 @@ use crate::call::Call;
 use crate::error::{Result, require};
 use crate::label::Object;
 
+/// Whether a comma-separated list of ETags has that of the object, or `*`.
 pub(crate) fn matches(tags: &str, object: &Object) -> bool {
     let own = object.etag();
     tags.split(',')
@@ -15,6 +16,8 @@ pub(crate) fn matches(tags: &str, object: &Object) -> bool {
 
 /// Checks the conditions of a read, whose names begin with `prefix` for the source of a copy.
 pub(crate) fn check_read(call: &Call, prefix: &str, object: &Object) -> Result<()> {
+    // Takes the names of two headers, of which the one with ETags has precedence over the one with a date. Returns
+    // whether the object is as the header states, or `None` if the request has no such condition.
     let is_same = |tags: &str, date: &str| {
         let by_date = || {
             let since = httpdate::parse_http_date(call.header(&[prefix, date].concat())?).ok()?;
@@ -30,6 +33,7 @@ pub(crate) fn check_read(call: &Call, prefix: &str, object: &Object) -> Result<(
     if is_same("if-none-match", "if-modified-since") != Some(true) {
         return Ok(());
     }
+    // For the source of a copy, this is a failed precondition. Only a plain read gets `304 Not Modified`.
     require!(prefix.is_empty(), PreconditionFailed, "The object has not changed.");
     let mut error = S3Error::new(S3ErrorCode::NotModified);
     error.set_headers(

@@ -166,7 +166,8 @@ pub(crate) fn splice(call: &Call, from: &File, mut rest: Range<u64>, to: &File, 
     Ok(())
 }
 
-/// Checks the request's conditions. If it has any, returns what has the name.
+/// Checks the conditions of a write, and returns what must still have the name when the write takes effect: `None` if
+/// the request has no conditions, `Some(None)` if the name is free, and otherwise the entry that has it.
 pub(crate) fn expectation(call: &Call, place: &Place<'_>) -> Result<Option<Option<Object>>> {
     let old = conditions::guard_write(call).then(|| place.entry_at_name()).transpose()?;
     conditions::check_write(
@@ -202,17 +203,20 @@ fn inherit_access(place: &Place<'_>, file: &File) -> io::Result<()> {
         return Ok(());
     };
     let new = file.metadata()?;
-    let gives = |uid, gid| match fs.set_owner(file, uid, gid) {
+    // Changes the owner or the group of the new file. Returns `false` if the user may not.
+    let try_set_owner = |uid, gid| match fs.set_owner(file, uid, gid) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
         given => given.map(|()| true),
     };
     let mut mode = old.mode & 0o777;
-    if new.gid != old.gid && !gives(None, Some(old.gid))? {
-        // The writer's group gets nothing that all others lack, and the old group nothing as one of the others.
+    if new.gid != old.gid && !try_set_owner(None, Some(old.gid))? {
+        // The file stays in the writer's group, so users move between the classes "group" and "others". Both classes
+        // get only the bits that both had, so that no one gains access.
         let common = mode & (mode >> 3) & 0o7;
         mode = (mode & 0o700) | (common * 0o11);
     }
-    if new.uid != old.uid && !gives(Some(old.uid), None)? {
+    if new.uid != old.uid && !try_set_owner(Some(old.uid), None)? {
+        // The writer stays the owner, and may read and write the file.
         mode |= 0o600;
     }
     let has_acl = [old, new].iter().any(|metadata| metadata.flags().has(AclKind::Access.flag()));
@@ -232,10 +236,11 @@ pub(crate) fn publish(call: &Call, place: &Place<'_>, file: &File, label: Label)
         let parent = place.provide_parent()?;
         call.check_awaited()?;
         match parent.replace(place.name, expected, Some((file, (XATTR, label.sealed(&stat))))) {
-            Err(error)
-                if error.kind() == ErrorKind::IsADirectory && tree::clear(call, &parent, place.name) =>
-            {
-                // A directory without keys had the name. This error causes another attempt.
+            Err(error) if error.kind() == ErrorKind::IsADirectory => {
+                if !tree::clear(call, &parent, place.name) {
+                    return Err(error.into());
+                }
+                // A directory without keys had the name, and is gone. This error makes `retrying` try again.
                 Err(io::Error::from(ErrorKind::AlreadyExists).into())
             }
             replaced => Ok(replaced?),

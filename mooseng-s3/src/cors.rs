@@ -46,7 +46,8 @@ fn parse(value: &[u8]) -> Option<Vec<dto::CORSRule>> {
     xml::parse::<dto::CORSConfiguration>(value).ok().map(|configuration| configuration.cors_rules)
 }
 
-/// Returns the keys in whose exports the bucket may be. A preflight names its key only in a presigned URL.
+/// Returns the keys in whose exports the bucket may be: the key that the request names, or else one for each export. A
+/// preflight names its key only in a presigned URL.
 async fn candidates(shared: &Shared, head: &Parts, signer: Option<&Arc<Key>>) -> Vec<Arc<Key>> {
     if let Some(key) = signer {
         return vec![Arc::clone(key)];

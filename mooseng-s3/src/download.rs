@@ -16,7 +16,7 @@ use crate::label::{self, Object};
 use crate::read::{Opened, PIECE_SIZE};
 use crate::{conditions, screen};
 
-/// The size of a piece while the pool is empty. Every connection may have a few of these.
+/// The size of a piece while the memory for downloads is used up. Every connection may have a few of these.
 const SMALL_PIECE_SIZE: u64 = 64 << 10;
 /// A rate limit is used in at least this many pieces per second, so that each of many downloads keeps receiving some.
 const LIMITED_PIECES_PER_S: f64 = 50.0;
@@ -69,6 +69,7 @@ fn selection(call: &mut Call, object: &Object, part: Option<i32>) -> Result<Opti
             _ => None,
         },
     };
+    // The empty range of an empty object is the whole object.
     Ok(range.filter(|range| !range.is_empty() || object.length() > 0))
 }
 
@@ -132,6 +133,8 @@ pub(crate) fn get(call: &mut Call, input: dto::GetObjectInput) -> Result<dto::Ge
         };
         Ok((download.next_piece()?, download))
     };
+    // `SlowDown` means that a program has changed the file during the read. There are up to `TRIES` attempts, and the
+    // result of the last counts in any case.
     let is_final = |result: &Result<_>| !matches!(result, Err(Error::S3(error)) if *error.code() == S3ErrorCode::SlowDown);
     let (first, download) = (1..TRIES).map(|_| begin()).find(is_final).unwrap_or_else(begin)?;
     let body = match download.rest.is_empty() {
@@ -156,7 +159,8 @@ impl Download {
         let allowed = self.view.read_rate().map_or(PIECE_SIZE, |rate| (rate / LIMITED_PIECES_PER_S) as u64);
         let piece_size = if allowed >= PIECE_SIZE { PIECE_SIZE } else { allowed.clamp(1, SMALL_PIECE_SIZE) };
         let wanted = (self.rest.end - self.rest.start).min(piece_size);
-        // What the client library returns may be a slice of a whole piece.
+        // What the client library returns may be a slice that keeps a whole piece in memory. It is therefore passed on
+        // only with a lease on that much memory. Without a lease, a small piece is copied out of it.
         let lease = (wanted > SMALL_PIECE_SIZE)
             .then(|| self.shared.download_memory.try_take(PIECE_SIZE as u32))
             .flatten();

@@ -57,7 +57,8 @@ fn paced(body: Pieces, allowance: Arc<AtomicUsize>) -> Pieces {
             Ok(piece)
         }
     };
-    // The parser misses the first boundary if the end comes with it.
+    // The parser misses the first boundary if the end of the stream is ready together with it. `pause` has no items,
+    // and only delays the end by one poll.
     let pause = stream::once(tokio::task::yield_now()).flat_map(|()| stream::empty());
     body.and_then(pass).chain(pause).boxed()
 }
@@ -135,8 +136,10 @@ pub(crate) async fn upload(
     let mut request = Authenticated::new(head, key, progress);
     progress.form_key.set(name.clone()).ok();
     let lengths = policy::check(&policy, &fields, &target.bucket, SystemTime::now())?;
+    // The form is authenticated, so the limit on unsigned bytes no longer applies.
     allowance.store(usize::MAX, Ordering::Relaxed);
-    // The policy covers neither the headers nor the query.
+    // The form's policy covers neither the request's headers nor its query, so the operation sees only the signed
+    // fields, and the host.
     request.headers = as_headers(&fields)?;
     request.uri = Default::default();
     request.headers.extend(head.headers.get("host").map(|host| (hyper::header::HOST, host.clone())));

@@ -51,7 +51,7 @@ impl Front {
                 .extend(cors::headers(&self.shared, &head, &target, progress.key.get()).await);
         }
         let may_have_unread_body = has_body && !response.status().is_success();
-        // botocore then misreads the next response on the connection.
+        // After a request with `Expect` but without a body, botocore misreads the next response on the connection.
         let expects_in_vain = head.headers.contains_key(EXPECT) && !has_body;
         if may_have_unread_body || expects_in_vain || !self.shared.connections.has_room() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -85,7 +85,7 @@ impl Front {
 
 /// Adds what every response has.
 fn complete(response: &mut HttpResponse, id: &str) {
-    // Only objects have `Accept-Ranges`.
+    // Any body but the content of an object is XML, and only responses with an object have `Accept-Ranges`.
     let xml = response
         .body()
         .bytes()

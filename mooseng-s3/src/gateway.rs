@@ -41,6 +41,7 @@ impl Gateway {
     /// Listens for clients. The gateway connects to the cluster at the first request.
     pub fn start(config: &Config) -> anyhow::Result<Self> {
         let certificate = Certificate::load(config)?;
+        // The key is read here only so that an unusable file fails the start.
         config.gateway_key()?;
         let (access_log, log_writer) =
             config.access_log.as_deref().map(AccessLog::start).transpose()?.unzip();
@@ -83,6 +84,7 @@ impl Gateway {
     }
 }
 
+/// Removes expired uploads periodically, once the gateway has connected to the cluster.
 async fn sweep(mut keys: Keys, expiry: Duration) {
     while let Ok((Some(fs), exports)) = keys
         .table
@@ -103,7 +105,9 @@ impl Drop for Gateway {
         let Some(runtime) = self.runtime.take() else { return };
         // This closes the remaining connections, which cancels their operations.
         runtime.shutdown_timeout(STOP_MAX);
-        if self.shared.access_log.as_ref().is_some_and(AccessLog::end) {
+        if let Some(log) = &self.shared.access_log
+            && log.end()
+        {
             self.log_writer.take().map(std::thread::JoinHandle::join);
         }
         let fs = self.shared.keys.table.borrow().fs.clone();

@@ -44,7 +44,8 @@ impl Domains {
         Self(hosts.into_iter().filter_map(|host| name_in(host)).collect())
     }
 
-    /// Returns what precedes the longest domain in a name: a bucket, or nothing. `None` if it has no domain.
+    /// Returns the bucket that precedes the longest matching domain in a name. The result is empty if the name is the
+    /// domain itself, and `None` if no domain matches.
     fn bucket_in<'a>(&self, name: &'a str) -> Option<&'a str> {
         let before = |domain: &String| match name.strip_suffix(domain.as_str())? {
             "" => Some(""),

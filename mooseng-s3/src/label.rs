@@ -77,6 +77,7 @@ pub(crate) struct Label {
     pub(crate) depth: u32,
 }
 
+/// A run of consecutive parts of one length.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct EqualParts {
     #[prost(uint32, tag = "1")]
@@ -167,10 +168,13 @@ impl Object {
         let mut label = Label::decode(value).unwrap_or_default();
         let inode = InodeId::from_raw(label.inode);
         let has_time = label.mtime == stat.mtime.raw();
-        // A snapshot has another inode, and another cell may count versions by itself.
+        // `is_same` says that the label describes the present content. The inode numbers are not compared, because the
+        // file has another in a snapshot. Another cell may count versions by itself, so across cells the mtime must
+        // match too.
         let is_same = (label.btime, label.version, label.size)
             == (stat.btime.raw(), stat.content_version, stat.size)
             && (has_time || inode.cell() == stat.inode.cell());
+        // A copy that was made with the attribute and the mtime keeps its headers, though not its ETag.
         let is_copy = inode != stat.inode && has_time && label.size == stat.size;
         let is_valid = (stat.is_dir() || is_same)
             && label.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
@@ -204,7 +208,8 @@ impl Object {
         names.into_iter().zip(found).map(complete).collect()
     }
 
-    /// Whether it is an object under a key that ends with a slash, or under one that does not.
+    /// Whether this is an S3 object for a key with a final slash (`has_slash`) or without one. The former needs a
+    /// directory with an ETag, and the latter a regular file.
     pub(crate) fn suits(&self, has_slash: bool) -> bool {
         if has_slash { self.stat.is_dir() && !self.label.etag.is_empty() } else { self.stat.is_file() }
     }
@@ -231,7 +236,12 @@ impl Object {
     pub(crate) fn parts(&self) -> Vec<Range<u64>> {
         let lengths =
             self.label.parts.iter().flat_map(|equal| std::iter::repeat_n(equal.length, equal.count as usize));
-        let place = |end: &mut u64, length| Some(std::mem::replace(end, end.checked_add(length)?)..*end);
+        // Returns the range of the next part, and advances `end` past it. An overflow ends the list.
+        let place = |end: &mut u64, length: u64| {
+            let start = *end;
+            *end = start.checked_add(length)?;
+            Some(start..*end)
+        };
         let parts: Vec<_> = lengths.take(PARTS_MAX as usize).scan(0, place).collect();
         if parts.last().is_some_and(|last| last.end == self.length()) { parts } else { Vec::new() }
     }

@@ -192,8 +192,9 @@ pub(crate) fn uploads(
 ) -> Result<dto::ListMultipartUploadsOutput> {
     let query = query([&input.prefix, &input.delimiter, &input.key_marker], input.max_uploads)?;
     let encode = Encoding::requested(input.encoding_type.as_ref())?;
-    // Every id sorts before a tilde.
+    // Without a marker for the id, all uploads of the marker's key are skipped: every id sorts before a tilde.
     let after = (query.after, input.upload_id_marker.as_deref().filter(|id| !id.is_empty()).unwrap_or("~"));
+    // The entries, by key and upload id. A common prefix has an empty id and no object.
     let mut page = BTreeMap::new();
     Upload::each(&call.bucket(&input.bucket)?, |Upload { id, plan, .. }| {
         let (key, id) =
@@ -210,7 +211,10 @@ pub(crate) fn uploads(
         }
         Ok(())
     })?;
-    let has_more = page.len() > query.count && page.pop_last().is_some();
+    let has_more = page.len() > query.count;
+    if has_more {
+        page.pop_last();
+    }
     let next = if has_more { page.keys().next_back().cloned() } else { None };
     let (next_key, next_upload_id_marker) = next.unzip();
     let show = |(key, id): &(String, String), plan: &Object| dto::MultipartUpload {

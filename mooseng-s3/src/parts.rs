@@ -81,7 +81,7 @@ fn claim(upload: &Upload, name: &str, target: u64) -> io::Result<bool> {
     }
 }
 
-/// Returns the length of the upload's slots, which the first part sets.
+/// Returns the length of the upload's slots, which the first part sets; `None` if that part does not begin in time.
 fn slot_length(upload: &Upload, number: u64, length: u64) -> io::Result<Option<u64>> {
     if number == 1 {
         claim(upload, SLOT_LENGTH, length)?;
@@ -95,15 +95,21 @@ fn slot_length(upload: &Upload, number: u64, length: u64) -> io::Result<Option<u
     Ok(None)
 }
 
-/// Returns the shared file, positioned at a part's slot. A slot stays taken until its holder releases it, because a
-/// request that has been given up may still be writing to it.
+/// Returns the shared file, positioned at a part's slot, and the slot's offset; `None` if the part must be a file of
+/// its own. A slot stays taken until its holder releases it, because a request that has been given up may still be
+/// writing to it.
 fn take_slot(upload: &Upload, name: &str, number: u64, length: u64) -> io::Result<Option<(File, u64)>> {
+    // The size of the upload's directory is its number of entries, which stands for the number of parts so far.
     let fits = length >= PART_BYTES_MIN
         && number <= upload.plan.stat.size + LEAD_MAX
         && slot_length(upload, number, length)? == Some(length);
-    let takes_over =
-        || if_found(upload.directory.remove_file(format!("{VACANT}{name}"))).map(|removed| removed.is_some());
-    if !fits || !(claim(upload, name, length)? || takes_over()?) {
+    if !fits {
+        return Ok(None);
+    }
+    // The slot goes to the first request that claims the part's name, or to the one that removes its `VACANT` link.
+    let has_slot = claim(upload, name, length)?
+        || if_found(upload.directory.remove_file(format!("{VACANT}{name}")))?.is_some();
+    if !has_slot {
         return Ok(None);
     }
     let mut file = upload
@@ -131,10 +137,12 @@ pub(crate) fn store(
 ) -> Result<Part> {
     let name = name_of(number);
     let place = Place::new(upload.directory.clone(), &name)?;
+    // Every part gets a file of its own, which carries its label. That file stays empty if the content is in a slot.
     let mut own = content::begin(call, &place)?;
     if let Some((mut shared, offset)) = take_slot(upload, &name, number.unsigned_abs().into(), length)? {
         let filled = fill(call, &mut shared, &mut label);
         let synced = shared.sync_all();
+        // After the sync, no write of this request is in flight, so a failed attempt can offer its slot to the next.
         if filled.is_err() && synced.is_ok() {
             claim(upload, &format!("{VACANT}{name}"), length).ok();
         }

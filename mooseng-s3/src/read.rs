@@ -38,6 +38,7 @@ impl Opened {
             });
         }
         let parent = place.parent()?.ok_or_else(missing)?;
+        // A name that belongs to anything but a regular file counts as missing, whatever error opening it gives.
         let is_other = |error: &io::Error| {
             error.kind() != ErrorKind::NotFound
                 && parent.metadata(place.name).is_ok_and(|stat| !stat.is_file())
@@ -57,7 +58,7 @@ impl Opened {
         Ok(Self { object: Object::new((stat, value)), file: Some(file), fs: call.fs.clone() })
     }
 
-    /// A key that is no path names no object.
+    /// Opens an object. A key that is not a valid path counts as missing.
     pub(crate) fn of(call: &Call, bucket: &str, key: &str) -> Result<Self> {
         let missing = || s3_error!(NoSuchKey, "The key does not exist.");
         let opened = Self::at(call, &Place::new(call.bucket(bucket)?, key).map_err(|_| missing())?);
@@ -118,6 +119,7 @@ impl Opened {
     pub(crate) fn pieces(&self, mut range: Range<u64>) -> impl Iterator<Item = Result<Bytes>> {
         std::iter::from_fn(move || {
             let piece = (!range.is_empty()).then(|| self.piece(&range, PIECE_SIZE))?;
+            // An error ends the iteration.
             range.start = piece.as_ref().map_or(range.end, |data| range.start + data.len() as u64);
             Some(piece)
         })

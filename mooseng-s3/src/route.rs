@@ -22,7 +22,7 @@ use crate::operations::{Operations, PARAMETERS};
 use crate::{screen, xml};
 
 const XML_BYTES_MAX: u32 = 4 << 20;
-/// A body up to this size is part of what a connection may take.
+/// A body up to this size counts as part of its connection's memory. A larger one needs a lease on the memory for XML.
 const SMALL_BYTES: u32 = 64 << 10;
 const COPY_SOURCE: &str = "x-amz-copy-source";
 const SHOWN_HEADERS: [&str; 9] = [
@@ -57,6 +57,8 @@ impl Router {
     pub(crate) async fn route(&self, mut request: Authenticated, target: &Target) -> S3Result<HttpResponse> {
         screen::check_selectors(PARAMETERS, &request.uri)?;
         let has_parameter = |wanted| screen::query(&request.uri).any(|(name, _)| name == wanted);
+        // A copy, or the completion of a multipart upload, can outlast a client's timeout. `keep_alive` prevents that
+        // for the AWS SDKs.
         let copies = (request.method == Method::PUT && request.headers.contains_key(COPY_SOURCE))
             || (request.method == Method::POST && has_parameter("uploadId"));
         let has_content =

@@ -8,7 +8,8 @@ use crate::error::require;
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// The beginnings of the names of options, and their values that ask for nothing.
+/// The options that the gateway does not support: the beginning of the name, and the values that are accepted anyway
+/// because they ask for nothing special.
 const UNSUPPORTED: [(&str, &[&str]); 12] = [
     ("x-amz-acl", &["private", "bucket-owner-full-control"]),
     ("x-amz-bucket-object-lock-", &["false"]),

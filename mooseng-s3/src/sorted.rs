@@ -94,6 +94,7 @@ impl Weighter<InodeId, Entry> for ByBytes {
 
 pub(crate) struct Directories {
     known: Mutex<Cache<InodeId, Entry, ByBytes>>,
+    /// Held while a directory with more than `MEDIUM_MAX` entries is read.
     reading: Mutex<()>,
     window_bytes: usize,
 }
@@ -103,7 +104,7 @@ impl Directories {
         Self {
             known: Cache::with_weighter(bytes as u64, ByBytes).into(),
             reading: Mutex::default(),
-            // The rest is for its changes.
+            // One window takes at most three quarters of the cache. The rest is for the changes that it collects.
             window_bytes: (bytes / 4 * 3).min(1 << 30),
         }
     }
@@ -120,6 +121,8 @@ impl Directories {
         })
     }
 
+    /// Returns the cached names, brought up to `stat`; `None` if they are missing, do not cover `from`, or cannot catch
+    /// up.
     fn cached(
         &self,
         directory: &FileSystem,
@@ -141,16 +144,20 @@ impl Directories {
         if stat.size <= SMALL_MAX {
             return Ok(Arc::new(read(from)?.into()));
         }
+        // The cache is shared by all users, so a hit must not bypass the permission to read the directory.
         directory.access("/", READ)?;
         if let Some(known) = self.cached(directory, stat, from)? {
             return Ok(known);
         }
         let turn = (stat.size > MEDIUM_MAX).then(|| self.reading.lock());
-        if let Some(known) = turn.as_ref().map(|_| self.cached(directory, stat, from)).transpose()?.flatten()
+        // Another thread may have read this directory while this one waited for its turn.
+        if turn.is_some()
+            && let Some(known) = self.cached(directory, stat, from)?
         {
             return Ok(known);
         }
-        // A directory that fits is kept whole, for other prefixes.
+        // The directory is read from its beginning, so that the cache also serves other prefixes, unless the former
+        // window did not hold all of it. If the result does not reach `from`, it is read again from there.
         let former = self.known.lock().remove(&stat.inode);
         let is_huge = former.is_some_and(|(_, (known, _))| !known.lock().window.is_whole());
         let whole = (!is_huge).then(|| read(&[])).transpose()?;

@@ -84,7 +84,8 @@ fn is_administered(call: &Call, parent: &FileSystem, name: &str, object: &Object
     Ok(is_exported || parent.has_quota(name)?)
 }
 
-/// Removes a directory that a gateway has created for keys, if it has none and is as it was created.
+/// Removes a directory that a gateway has created for keys, if it has none and is as it was created. Returns whether it
+/// did.
 fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
     let remove = || {
         let directory = parent.with_root(name)?;
@@ -110,6 +111,8 @@ fn vacant_tree(top: KeylessDirectory) -> io::Result<Option<Vec<KeylessDirectory>
     let mut next = 0;
     while let Some(KeylessDirectory { parent, name, object }) = found.get(next) {
         let stat = object.stat;
+        // A directory's link count is 2 plus its subdirectories, and its size is its number of entries. A greater size
+        // thus means that it holds something other than directories.
         let subdirectories = u64::from(object.stat.nlink).saturating_sub(2);
         let is_plain = stat.is_dir() && !object.suits(true) && !stat.flags().has(InodeFlags::JUNCTION);
         if !is_plain
@@ -153,7 +156,7 @@ pub(crate) fn may_have_keys(parent: &FileSystem, name: &str, object: &Object) ->
     }
 }
 
-/// Removes a tree of empty directories, so that an object can take its name.
+/// Removes a tree of empty directories, so that an object can take its name. Returns whether the name is free.
 pub(crate) fn clear(call: &Call, parent: &FileSystem, name: &str) -> bool {
     let remove = || -> io::Result<bool> {
         let Some(object) = Object::describe(parent, [name])?.pop().flatten() else { return Ok(true) };
@@ -216,7 +219,8 @@ impl<'a> Place<'a> {
         self.existing()?.pop().ok_or_else(|| ErrorKind::NotFound.into())
     }
 
-    /// Returns the number of directories above the name that lead to the lowest with a quota or a cell of its own.
+    /// Returns the depth below the bucket of the lowest directory above the name that has a quota or a cell of its own;
+    /// 0 if there is none.
     pub(crate) fn accounting_depth(&self) -> io::Result<usize> {
         let chain = self.existing()?;
         for (depth, pair) in chain.windows(2).enumerate().rev() {
@@ -241,7 +245,8 @@ impl<'a> Place<'a> {
     pub(crate) fn entry_at_name(&self) -> io::Result<Option<Object>> {
         self.parent()?.map_or(Ok(None), |parent| {
             match Object::describe(&parent, [self.name])?.pop().flatten() {
-                // A junction stands for the root of its cell.
+                // The directory may be a junction, which stands for the root of its cell. Reading it by name gives that
+                // root.
                 Some(object) if object.stat.is_dir() => {
                     Ok(Some(Object::read(&parent, self.name).unwrap_or(object)))
                 }

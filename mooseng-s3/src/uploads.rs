@@ -1,4 +1,6 @@
-//! The state of multipart uploads: a directory for each in its bucket, and one under its key's quotas if those differ.
+//! The state of multipart uploads. Each has a directory in its bucket's staging directory, by which it is found. If a
+//! directory on the way to its key has a quota or a cell of its own, the upload has a second directory there, which
+//! holds the parts.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -20,11 +22,11 @@ const SHARED_MODE: u16 = 0o1777;
 
 pub(crate) struct Upload {
     pub(crate) id: String,
-    /// It has the parts.
+    /// The directory that holds the parts.
     pub(crate) directory: FileSystem,
-    /// Its label is that of the object to come.
+    /// The attributes of `directory`, with the label of the object to come.
     pub(crate) plan: Object,
-    /// The directories whose staging directories have one for it, the bucket last.
+    /// The one or two directories in whose staging directory the upload has a directory. The bucket is the last.
     homes: Vec<FileSystem>,
 }
 
@@ -44,7 +46,8 @@ fn provide_staging(bucket: &FileSystem) -> io::Result<FileSystem> {
     }
     let staging = root.with_root(STAGING)?;
     let stat = staging.metadata("/")?;
-    // It has inherited a default ACL. A user could also have given this name to another directory of root.
+    // A new staging directory may have inherited ACLs, which are removed here. Only an empty, sticky directory is
+    // changed, because a user could also have given this name to another directory of root.
     if stat.flags().has(InodeFlags::DEFAULT_ACL) && stat.size == 0 && stat.mode & 0o1000 != 0 {
         staging.set_acl("/", AclKind::Access, None)?;
         staging.set_mode("/", SHARED_MODE)?;
@@ -79,6 +82,8 @@ impl Upload {
                 let directory = home.with_root(STAGING)?.with_root(id)?;
                 Ok(Self { id: id.into(), plan: Object::read(&directory, "/")?, directory, homes: vec![home] })
             };
+            // `listed` is the upload's directory in the bucket. `inner`, the one further down, counts only if it has
+            // the same owner.
             let listed: Self = enter(bucket.clone())?;
             let inner = (listed.plan.label.depth > 0)
                 .then(|| if_found(home(bucket, &listed.plan.label).and_then(enter)));
@@ -141,7 +146,7 @@ impl Upload {
         let remove = || {
             // Only an upload's own user could have set its label. Without one, only an empty directory is removed.
             if !self.plan.label.key.is_empty() {
-                // A completed object counts twice until this is gone.
+                // The shared file goes first: until it is gone, the quotas count a completed object twice.
                 self.remove(SHARED_FILE.as_ref())?;
                 for entry in if_found(self.directory.read_dir("/"))?.into_iter().flatten() {
                     self.remove(entry?.file_name())?;
@@ -152,7 +157,7 @@ impl Upload {
             };
             self.homes.iter().try_for_each(|home| remove_own(home).map(drop))
         };
-        // A part may still arrive.
+        // A part that arrives meanwhile makes the removal fail, so there are up to three attempts.
         if_found(remove().or_else(|_| remove()).or_else(|_| remove()))?;
         for home in &self.homes {
             remove_empty_staging(home);

@@ -91,7 +91,7 @@ pub(crate) fn copy(call: &mut Call, input: dto::CopyObjectInput) -> Result<dto::
         label.tags = tag_set::of_request(call)?;
     }
     let length = source.object.length();
-    // Otherwise the data need not pass through the gateway.
+    // The gateway reads the data only to compute a checksum, or if it is small. Otherwise the cluster copies it.
     let is_read = checksum.is_some() || length < PIECE_SIZE;
     if is_read {
         label.checksum = checksum.or(label.checksum.filter(|stored| !stored.is_composite));
@@ -132,8 +132,8 @@ fn relabel(call: &Call, place: &Place<'_>, source: &Opened, label: Label) -> Res
     Ok(Object { stat: source.object.stat, label })
 }
 
-/// A missing object counts as deleted.
-fn remove(call: &Call, bucket: &FileSystem, key: &str, tags: Option<&str>) -> Result<()> {
+/// Deletes an object, if its ETag is among `etags` or there are none. A missing object counts as deleted.
+fn remove(call: &Call, bucket: &FileSystem, key: &str, etags: Option<&str>) -> Result<()> {
     let Ok(place) = Place::new(bucket.clone(), key) else { return Ok(()) };
     retrying(|| {
         let is_meant =
@@ -142,7 +142,7 @@ fn remove(call: &Call, bucket: &FileSystem, key: &str, tags: Option<&str>) -> Re
             return Ok(());
         };
         require!(
-            tags.is_none_or(|tags| conditions::matches(tags, &old)),
+            etags.is_none_or(|etags| conditions::matches(etags, &old)),
             PreconditionFailed,
             "The object has changed."
         );
@@ -150,7 +150,8 @@ fn remove(call: &Call, bucket: &FileSystem, key: &str, tags: Option<&str>) -> Re
         if place.has_slash {
             remove_directory(&parent, place.name, &old)?;
         } else {
-            parent.replace(place.name, tags.map(|_| Some(old.stat)), None)?;
+            // With a condition, the name is removed only if it still belongs to the file that was checked.
+            parent.replace(place.name, etags.map(|_| Some(old.stat)), None)?;
         }
         Ok(())
     })

@@ -62,6 +62,7 @@ impl CorsRequest {
         let rule = rules.iter().find(|rule| self.is_allowed(rule))?;
         let is_public = rule.allowed_origins.iter().any(|pattern| pattern.trim() == "*");
         let exposed: Vec<_> = rule.expose_headers.iter().flatten().map(|name| name.trim()).collect();
+        // An empty value means that the header is left out.
         let all = [
             (header::ACCESS_CONTROL_ALLOW_ORIGIN, if is_public { "*".into() } else { self.origin.clone() }),
             (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, if is_public { "" } else { "true" }.into()),

@@ -23,7 +23,8 @@ pub(super) struct Record {
     shared: Arc<Shared>,
     method: Method,
     target: Target,
-    began: (SystemTime, Instant),
+    began_wall: SystemTime,
+    began: Instant,
     status: Option<StatusCode>,
     sent_bytes: u64,
     _serving: Serving,
@@ -42,7 +43,8 @@ impl Record {
             shared: Arc::clone(shared),
             method: head.method.clone(),
             target: target.clone(),
-            began: (SystemTime::now(), Instant::now()),
+            began_wall: SystemTime::now(),
+            began: Instant::now(),
             status: None,
             sent_bytes: 0,
             _serving: serving,
@@ -58,7 +60,7 @@ impl Record {
     fn entry(&self) -> Entry {
         let mut time = Vec::new();
         let progress = &self.progress;
-        Timestamp::from(self.began.0).format(TimestampFormat::DateTime, &mut time).ok();
+        Timestamp::from(self.began_wall).format(TimestampFormat::DateTime, &mut time).ok();
         Entry {
             time: String::from_utf8_lossy(&time).into(),
             request_id: progress.id.clone(),
@@ -70,14 +72,16 @@ impl Record {
             key: progress.form_key.get().unwrap_or(&self.target.key).clone(),
             status: progress.late_status.get().copied().or(self.status).map(Into::into),
             sent_bytes: self.sent_bytes,
-            duration_ms: self.began.1.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
+            duration_ms: self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
         }
     }
 }
 
 impl Drop for Record {
     fn drop(&mut self) {
-        if self.shared.access_log.as_ref().is_some_and(|log| !log.add(self.entry())) {
+        let Some(log) = &self.shared.access_log else { return };
+        let is_logged = log.add(self.entry());
+        if !is_logged {
             self.shared.metrics.unlogged.add(1);
         }
     }

@@ -22,7 +22,7 @@ pub(super) struct Query<'a> {
 }
 
 pub(super) struct Page {
-    /// The keys with their objects, and the common prefixes.
+    /// The keys with their objects, and the common prefixes, which have `None`.
     pub(super) entries: Vec<(String, Option<Object>)>,
     /// The last entry, if more follow.
     pub(super) next: Option<String>,
@@ -45,6 +45,7 @@ impl Query<'_> {
             .map_or_else(|| above(self.after, 0), |group| above(group, BEYOND))
             .max(self.prefix.into());
         let mut walk = Walk { call, query: self, from, entries: Vec::new() };
+        // The walk starts in the deepest directory that the prefix names. If that is no valid path, no key matches.
         match &self.prefix[..self.prefix.rfind('/').map_or(0, |at| at + 1)] {
             "" => walk.directory(&bucket, "")?,
             base => Place::new(bucket, base).map_or(Ok(()), |place| walk.start_at(&place, base))?,
@@ -56,7 +57,8 @@ impl Query<'_> {
     }
 }
 
-/// Returns the lowest bound after a key with 0, or after all keys with this prefix with [`BEYOND`].
+/// Appends a byte to form a lower bound. With 0, the bound lies just above `key`; with [`BEYOND`], above all keys that
+/// begin with `key`.
 fn above(key: &str, last: u8) -> Vec<u8> {
     [key.as_bytes(), &[last]].concat()
 }
@@ -70,6 +72,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
+    /// Whether the walk has one entry beyond the page, which shows that more follow.
     fn is_full(&self) -> bool {
         self.entries.len() > self.query.count
     }
@@ -91,7 +94,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Omitting an unreadable directory would make a backup incomplete without notice.
+    /// Walks a subdirectory. An unreadable one fails the listing, because omitting it would make a backup incomplete
+    /// without notice.
     fn descend(&mut self, parent: &FileSystem, name: &str, base: &str) -> Result<()> {
         match if_found(parent.with_root(name))?.map_or(Ok(()), |directory| self.directory(&directory, base)) {
             Err(error) if error.kind() == Some(ErrorKind::NotFound) => Ok(()),
@@ -102,7 +106,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Returns the lowest name in a directory that may hold wanted keys.
+    /// Returns the lowest name that may hold wanted keys in the directory whose keys begin with `base`. It is empty if
+    /// the directory lies wholly above `from`, and `None` if it lies wholly below.
     fn first_name(&self, base: &str) -> Option<&[u8]> {
         let rest =
             self.from.strip_prefix(base.as_bytes()).or((*self.from < *base.as_bytes()).then_some(&[]))?;

@@ -112,7 +112,7 @@ fn sources(slots: impl Iterator<Item = Option<Range<u64>>>) -> Vec<Source> {
 fn copy_slots(call: &Call, upload: &Upload, range: Range<u64>, to: &File, at: u64) -> Result<()> {
     let shared = upload.directory.open(SHARED_FILE)?;
     content::splice(call, &shared, range.clone(), to, at)?;
-    // An abort empties the file. Other changes concern other slots.
+    // An abort removes and empties the shared file. Any other change to it concerns other slots, and is harmless.
     let stat = shared.metadata()?;
     require!(stat.nlink > 0 && stat.size >= range.end, InvalidPart, "The parts have just been removed.");
     Ok(())
@@ -136,7 +136,8 @@ fn assemble(
 ) -> Result<Object> {
     let parts = select(upload, listed)?;
     let label = label_of(call, upload, &parts)?;
-    // A quota may have been set since the upload began.
+    // The object is prepaid only if its parts count towards the same quotas as it will. They may not: a quota may have
+    // been set since the upload began.
     let is_paid = upload.depth() == place.accounting_depth()? && upload.plan.stat.uid == call.uid;
     let mut file = if is_paid { content::begin_prepaid(call, place) } else { content::begin(call, place) }?;
     // The parts have counted towards the rate limits already.

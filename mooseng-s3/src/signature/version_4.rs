@@ -161,7 +161,8 @@ impl Claim {
         .checked(head)
     }
 
-    /// An unsigned header could turn an upload into a copy.
+    /// Checks that the signature covers the host and the `x-amz-` headers, and that the credential is for the day of
+    /// the request. An unsigned header could turn an upload into a copy.
     fn checked(self, head: &Parts) -> S3Result<Self> {
         let is_covered = |name: &str| {
             name == PAYLOAD_HEADER || self.signed_headers.split(';').any(|signed| signed == name)

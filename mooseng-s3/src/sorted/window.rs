@@ -14,11 +14,13 @@ const CHANGE_BYTES: usize = 64;
 pub(super) struct Window {
     /// The names, each followed by NUL.
     text: String,
+    /// The offsets of the names in `text`. Sorting reorders only these.
     starts: Vec<u32>,
     from: Vec<u8>,
     /// The first name that did not fit.
     until: Option<String>,
-    /// The names that exist although `text` lacks them, or the reverse.
+    /// The differences from `text`: `true` for a name that exists although `text` lacks it, and `false` for the
+    /// reverse.
     changes: BTreeMap<Vec<u8>, bool>,
 }
 
@@ -41,7 +43,8 @@ impl Window {
             self.text.extend([name, "\0"]);
         }
         if self.bytes() > bytes_max {
-            // Dropping a whole quarter leaves room, so that sorting stays rare.
+            // The highest quarter of the names is dropped, which leaves room, so that sorting stays rare. Once `until`
+            // is lowered, `add` skips those names.
             self.sort();
             let text = std::mem::take(&mut self.text);
             let starts = std::mem::take(&mut self.starts);
@@ -87,7 +90,8 @@ impl Window {
     /// Records whether a name exists now. The window must be sorted.
     pub(super) fn set(&mut self, name: String, exists: bool, bytes_max: usize) {
         let stored = self.starts.get(self.position(name.as_bytes())).map(|start| name_at(&self.text, *start));
-        if (stored == Some(&name)) == exists || !self.covers(name.as_bytes()) {
+        let is_stored = stored == Some(&name);
+        if is_stored == exists || !self.covers(name.as_bytes()) {
             self.changes.remove(name.as_bytes());
         } else {
             self.changes.insert(name.into(), exists);
