@@ -67,7 +67,8 @@ impl Attributes {
 
     /// The second step, which sets all the rest.
     pub(crate) fn complete(&self, copy: &impl Target) -> Result<()> {
-        // An ACL, which is in `system`, may take away the write permission that `user.*` needs.
+        // The names are set in reverse order, so that `user.*` precedes `system.*`. An ACL, which is in `system`, may
+        // take away the write permission that `user.*` needs.
         for (name, value) in self.xattrs.iter().rev() {
             copy.set_xattr(OsStr::from_bytes(name), value)
                 .with_context(|| format!("set {}", escape::raw_name(name)))?;

@@ -129,6 +129,8 @@ pub(crate) fn compare(old: Option<&Object>, new: Option<&Object>) -> Result<Vec<
             }
         }
     }
+    // All paired directories are compared before an unpaired one is taken as added or removed, because a comparison may
+    // still find its other name.
     while walk.compare_next()? || walk.expand_next()? {}
     let Walk { unpaired: [removed, added], mut lines, .. } = walk;
     lines.extend(removed.into_values().flatten().map(|(path, _)| (path, Change::Removed)));
@@ -179,7 +181,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Pairs an object with its other name, or records it.
+    /// Handles an object that only one side has at this path. If the other side has it unpaired, it was renamed;
+    /// otherwise it becomes unpaired itself.
     fn found(&mut self, side: usize, path: PathBuf, stat: Metadata) {
         match self.unpaired[1 - side].get_mut(&identity(&stat)).and_then(Vec::pop) {
             Some((other_path, other)) if side == OLD => self.pair([path, other_path], [&stat, &other], true),
@@ -212,7 +215,8 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    /// Takes a directory as added or removed, and examines its entries, which may have been moved.
+    /// Takes an unpaired directory as added or removed, and examines its entries, which may have been moved. Returns
+    /// whether there was such a directory.
     fn expand_next(&mut self) -> Result<bool> {
         for (side, change) in [(NEW, Change::Added), (OLD, Change::Removed)] {
             let Some(entry) = self.unpaired[side].last_entry().filter(|entry| entry.key().is_directory)

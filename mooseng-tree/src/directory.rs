@@ -133,7 +133,8 @@ impl<'a> Stage<'a> {
             .create(parent.entry(&name))
             .with_context(|| escape::path(&parent.shown))?;
         let directory = parent.enter(&name)?;
-        // A squashed mount shows another owner than this process, so a second directory tells who that is.
+        // Another program could have replaced the directory before it was opened, so its owner is checked. On a
+        // squashed mount this process's objects get another owner than its uid, and a second directory shows which.
         fs::create_dir(directory.entry("probe"))
             .inspect_err(|_| drop(fs::remove_dir(parent.entry(&name))))
             .with_context(|| escape::path(&parent.shown))?;
@@ -145,7 +146,8 @@ impl<'a> Stage<'a> {
             "{} was replaced by another program",
             parent.show(&name)
         );
-        // Copies get the ACLs of their originals. This fails if there is none.
+        // Copies must get the ACLs of their originals, so the stage must pass on no default ACL. The call fails if it
+        // has none, which is harmless.
         rustix::fs::lremovexattr(directory.entry("."), "system.posix_acl_default").ok();
         Ok(Self { directory, parent, observer, name })
     }

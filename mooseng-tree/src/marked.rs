@@ -32,19 +32,19 @@ pub fn make(
     clone(source, to, style, overwrites, observer).map_err(Error)
 }
 
-/// What the removal of a tree takes if not all of it is marked, or may be removed.
+/// What to remove if only a part of a tree is marked and removable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Partly {
     /// Nothing.
     Nothing,
-    /// The rest.
+    /// That part.
     MarkedPart,
 }
 
 /// Removes the marked objects of a tree, and returns whether that was all.
 pub fn remove(path: &Path, partly: Partly, observer: &dyn Observer) -> Result<bool, Error> {
     let remove = || {
-        // The usual tree is intact, and goes without a walk by this process.
+        // Usually the whole tree is marked, and is removed without a walk by this process.
         if remove_marked(path, Partly::Nothing, observer)? {
             return Ok(true);
         }
@@ -84,7 +84,8 @@ fn clone(source: &Path, to: &Path, style: Style, overwrites: bool, observer: &dy
     let Style { splits_links, marks, umask } = style;
     let options =
         schema::CloneTask { existing: existing.into(), splits_links, marks, umask, ..Default::default() };
-    // The root of a mount or a cell is no entry of a directory in its cell.
+    // A job of the masters needs the destination to be an entry of a directory on the source's mount and in its cell.
+    // The root of a mount or of a cell is not.
     let is_beside = |parent: &Directory| {
         let place = |stat: Metadata| (stat.dev(), InodeId::from_raw(stat.ino()).cell());
         parent.stat(".".as_ref()).ok().map(place) == Some(place(original.clone()))
@@ -111,13 +112,15 @@ fn clone(source: &Path, to: &Path, style: Style, overwrites: bool, observer: &dy
 
 /// Fails if an existing object is in the way, before anything has changed.
 fn check_merge(from: Entry<'_>, to: Entry<'_>, overwrites: bool) -> Result<()> {
-    let Ok(present) = to.0.stat(to.1) else { return Ok(()) };
-    require(from.0.stat(from.1)?.file_type() == present.file_type(), Errno::PERM)?;
+    let (from_parent, from_name) = from;
+    let (to_parent, to_name) = to;
+    let Ok(present) = to_parent.stat(to_name) else { return Ok(()) };
+    require(from_parent.stat(from_name)?.file_type() == present.file_type(), Errno::PERM)?;
     if !present.is_dir() {
         return require(overwrites, Errno::EXIST);
     }
-    let from = from.0.enter(from.1)?;
-    let to = to.0.enter(to.1)?;
+    let from = from_parent.enter(from_name)?;
+    let to = to_parent.enter(to_name)?;
     from.list()?.keys().try_for_each(|name| check_merge((&from, name), (&to, name), overwrites))
 }
 
@@ -130,7 +133,8 @@ fn merge(
     if !stage.parent.stat(name).is_ok_and(|stat| stat.is_dir()) {
         return copier.place(from, stage, name, flags);
     }
-    let from = from.0.enter(from.1)?;
+    let (from_parent, from_name) = from;
+    let from = from_parent.enter(from_name)?;
     let to = stage.parent.enter(name)?;
     keeping_mark(&to, true, || {
         let stage = Stage::new(&to, copier.observer)?;
@@ -138,7 +142,8 @@ fn merge(
     })
 }
 
-/// Changes a directory. If `applies`, it stays marked.
+/// Runs a change of a directory's entries. A mark lapses when the modification time changes, so if `applies` and the
+/// directory is marked, that time is restored.
 fn keeping_mark(directory: &Directory, applies: bool, change: impl FnOnce() -> Result<()>) -> Result<()> {
     let path = directory.entry(".");
     let before = directory.stat(".".as_ref())?;
@@ -161,8 +166,8 @@ fn sweep_tree(path: &Path, action: Sweep) -> Result<bool> {
     sweep((&parent, name), &parent.stat(name)?, false, action)
 }
 
-/// Returns whether a whole tree is marked, and may remove the marked part. Symbolic links and special files
-/// cannot have a mark, and count as marked in a directory that is.
+/// Returns whether a whole tree is marked and removable. With `Sweep::Remove`, also removes the marked part. Symbolic
+/// links and special files cannot have a mark, and count as marked in a directory that is.
 fn sweep((parent, name): Entry<'_>, stat: &Metadata, is_in_marked: bool, action: Sweep) -> Result<bool> {
     let removes = action == Sweep::Remove;
     let path = parent.entry(name);

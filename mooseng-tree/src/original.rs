@@ -81,7 +81,8 @@ impl<'a> Original<'a> {
 
     fn complete_as_new(&self, copy: &Path, umask: u32, marks: bool) -> Result<()> {
         if marks {
-            // The masters would replace a time that this mount has only predicted.
+            // The mark records the modification time. That of a new copy is only this mount's prediction, which the
+            // masters would replace, so it is set explicitly first.
             std::fs::File::open(copy)?.set_modified(std::time::SystemTime::now())?;
             let made = copy.symlink_metadata()?;
             mark::set(copy, made.ino(), &made)?;
@@ -121,6 +122,7 @@ impl<'a> Original<'a> {
 struct OnMount<'a> {
     path: &'a Path,
     made: &'a Metadata,
+    /// The copy's present mode; `None` if setting an ACL may change it.
     known_mode: Option<u32>,
     fidelity: Fidelity,
 }
@@ -132,7 +134,7 @@ impl Target for OnMount<'_> {
         {
             return Ok(true);
         }
-        // The user may be a member of the group.
+        // A user who cannot give the copy away may still be able to set its group.
         if_permitted(lchown(self.path, None, gid))?;
         Ok(false)
     }

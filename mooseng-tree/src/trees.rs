@@ -123,6 +123,7 @@ impl Trees {
     ) -> Result<Restored, Error> {
         let restore = || {
             let (mut job, status) = self.restore_job(directory, snapshot)?;
+            // A restore that is already running has taken its safety snapshot.
             let safety = match status.state() {
                 TreeJobState::Running => String::from_utf8_lossy(&status.safety).into_owned(),
                 _ => self.take_safety_snapshot(directory, observer)?,
@@ -169,7 +170,8 @@ impl Trees {
         Ok(name)
     }
 
-    /// Whether a directory above this one has a snapshot of this name. A nearer one would hide it from restores of paths.
+    /// Whether a directory above this one has a snapshot of this name. A new snapshot with the same name, being nearer,
+    /// would hide that one from restores of paths.
     fn is_used_above(&self, directory: &[u8], name: &str) -> Result<bool> {
         for ancestor in Path::new(OsStr::from_bytes(directory)).ancestors().skip(1) {
             if self.has_snapshot(ancestor.as_os_str().as_bytes(), name).map_err(|Error(error)| error)? {

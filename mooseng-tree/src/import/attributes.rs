@@ -26,7 +26,8 @@ pub(super) fn acls(path: &Path, stat: &fs::Metadata) -> io::Result<Xattrs> {
     read_xattrs(path, kinds.into_iter().flatten().map(|kind| kind.attribute().to_vec()))
 }
 
-/// Whether this user can give a copy the attribute. Others in `system` control a file system, also this one.
+/// Whether this user can give a copy the attribute. Apart from ACLs, attributes in `system` are never copied: they
+/// control a file system, and MooseNG has such attributes too.
 fn is_portable(name: &[u8]) -> bool {
     name.starts_with(b"user.")
         || AclKind::of_attribute(name).is_some()
@@ -101,13 +102,14 @@ impl Selection {
         }
     }
 
+    /// Adds the attribute by which `mfsrmsnapshot` recognises an object that had the flag `snapshot` in MooseFS.
     fn add_mark(&mut self, item: &Item<'_>, copy: &Metadata) {
         if item.moosefs.flags().any(|flag| flag == "snapshot") {
             self.kept.xattrs.insert(mark::NAME.into(), mark::value(copy.inode.raw(), &item.stat));
         }
     }
 
-    /// Sets them, after the content.
+    /// Gives the copy these attributes, and removes its other extended ones. Its content must be complete by then.
     pub(super) fn apply(mut self, job: &Job<'_>, item: &Item<'_>, copy: &Metadata) -> Result<()> {
         let fs = item.fs()?;
         let name = &item.name;

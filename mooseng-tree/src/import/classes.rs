@@ -27,9 +27,9 @@ pub(super) struct Classes {
     listed: Vec<String>,
     /// The classes that the cluster had at the start.
     names: Vec<String>,
-    /// How many it would have so far.
+    /// The number of classes that the cluster would have, with those that this pass has planned so far.
     planned: AtomicUsize,
-    /// The classes in use, and why they are not available.
+    /// The classes that this pass has used, each with the error of its creation; `None` if it is available.
     prepared: Mutex<BTreeMap<String, Option<String>>>,
 }
 
@@ -64,7 +64,8 @@ fn rename(name: &str, others: &[String]) -> String {
     format!("mfs-{letters}-{:08x}", xxh3_64(name.as_bytes()) >> 32)
 }
 
-/// Creates a class even if it cannot be fulfilled. Returns the reasons for that.
+/// Creates a class, or changes the one that `change` names if that is not empty. It does so even if the chunkservers
+/// cannot fulfil the class, and returns the reasons why they cannot.
 fn put(masters: &Masters, class: &StorageClass, change: &str, dry_run: bool) -> Result<Vec<String>> {
     let reply = masters.call_leader(&pb::PutClassRequest {
         change: change.into(),
@@ -145,7 +146,8 @@ impl Transfer<'_> {
                     _ => Err(error.context(format!("class {name}"))),
                 };
             }
-            // A goal has derived classes before it exists itself, and only a change reaches them.
+            // A name that is a plain number of copies may have derived classes before it exists as a class. Creating it
+            // leaves those as they are, so a change follows, which updates them.
             if derived::copies(name).is_some() && !self.options.dry_run {
                 put(&self.masters, &class, name, false)?;
             }
@@ -158,6 +160,8 @@ impl Transfer<'_> {
     fn update(&self, old: &str, present: StorageClass, wanted: &StorageClass) -> Result<StorageClass> {
         let last: Option<pb::StorageClass> = self.state.get(Table::Classes, old.as_bytes())?;
         let last = last.as_ref().map(StorageClass::try_from).transpose()?;
+        // `last` is the definition that the last pass recorded. If the cluster still has it, no administrator has
+        // changed it.
         if last.is_some_and(|last| last != *wanted && is_alike(&last, &present)) {
             if !self.is_whole && is_weaker(wanted, &present) {
                 let what = format!(
@@ -249,10 +253,13 @@ impl Classes {
                 None,
             );
         }
-        ensure!(
-            exists || self.planned.fetch_add(1, Ordering::Relaxed) < derived::CLASSES_MAX,
-            "there would be too many classes for {name}: use fewer different trash times"
-        );
+        if !exists {
+            let planned_before = self.planned.fetch_add(1, Ordering::Relaxed);
+            ensure!(
+                planned_before < derived::CLASSES_MAX,
+                "there would be too many classes for {name}: use fewer different trash times"
+            );
+        }
         Ok(())
     }
 }

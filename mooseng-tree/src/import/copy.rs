@@ -23,7 +23,8 @@ impl Visitor for Copy {
     const LABEL: &'static str = "importing";
 
     fn leaf(&self, job: &Job<'_>, item: &mut Item<'_>) -> Result<()> {
-        // Before the claim, another thread may have linked or taken over either copy.
+        // The caller has claimed the inodes of the source and of the copy, which keeps other threads off them. Before
+        // that, another thread may have linked or taken over the copy, so the record and the copy are read again.
         item.record = job.state.record(item.stat.ino())?;
         if item.copy.is_some() {
             item.copy = Some(item.fs()?.metadata(&item.name)?);
@@ -34,12 +35,13 @@ impl Visitor for Copy {
         if item.stat.nlink() > 1 && link(job, item)? {
             return Ok(());
         }
-        // An unreadable source must not cost the old copy.
+        // The source is opened before the old copy is touched, so that an unreadable source leaves that copy intact.
         let attributes = Selection::of(job, item)?;
         let source = item.stat.is_file().then(|| item.open()).transpose()?;
         let existed = item.copy.is_some();
         let mut has_changed = !item.looks_unchanged();
-        // A change in place must not reach the other names of an unrelated file, nor a name that may be excluded.
+        // A change in place reaches all names of a copy. One with several names is therefore replaced instead, if it
+        // may belong to an unrelated file or if one of its names may be excluded.
         let owns_all_names = item.has_own_copy() && job.excluded.is_empty();
         if let Some(copy) = item.copy
             && !(item.is_like(&copy)? && (copy.nlink == 1 || owns_all_names))
@@ -55,6 +57,7 @@ impl Visitor for Copy {
             Some(source) => {
                 let file = open(item)?;
                 let filled = fill(job, item, &source, &file);
+                // A new file that could not be filled is removed, unless the whole pass is stopping.
                 if filled.is_err() && item.copy.is_none() && job.check().is_ok() {
                     item.fs()?.remove_file(&item.name)?;
                 }
@@ -154,7 +157,8 @@ fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
         clear(job, item)?;
         let linked = job.destination.tree()?.hard_link(first, item.path());
         item.copy = if_found(item.fs()?.metadata(&item.name))?;
-        // The claim does not keep a directory above the first name from being replaced.
+        // The claim on the inode does not keep another thread from replacing a directory above the first name. The link
+        // may then have failed or lead to another file, so the item is copied instead.
         if !item.has_own_copy() && job.destination.find(first).is_none_or(|now| now.inode != copy.inode) {
             return clear(job, item).map(|()| false);
         }
@@ -186,7 +190,7 @@ fn open(item: &Item<'_>) -> Result<File> {
     )?)
 }
 
-/// Gives the copy its class. It has just been created if the item does not know it yet.
+/// Gives the copy its class. If `item.copy` is `None`, the copy has just been created, and has its directory's class.
 fn set_class(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
     let Some(class) = job.classes.name(&item.moosefs) else { return Ok(()) };
     let present =

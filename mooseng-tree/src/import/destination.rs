@@ -33,7 +33,8 @@ pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The name is the same in each pass, so that the masters end the session of a killed one.
+/// Connects as a client. Its name is the same in each pass, so that the masters end the session of a pass that was
+/// killed.
 fn connect(options: &Options, state: &Path) -> Result<FileSystem> {
     let name = format!("{}:import-{:016x}", mooseng_env::host::name(), xxh3_64(as_bytes(state)));
     let fixed = [
@@ -66,6 +67,7 @@ impl Destination {
         let path = options.destination.clone();
         let shown = || format!("{} in the cluster", escape::path(&path));
         let found = if_found(cluster.metadata(&path)).with_context(shown)?;
+        // The attributes of the destination, if it exists, and of each of its ancestors, nearest first.
         let above = path
             .ancestors()
             .skip(usize::from(found.is_none()))

@@ -20,10 +20,11 @@ const MEMORY_BYTES: u64 = 45;
 
 pub(super) struct Estimate;
 
-/// Whether this pass meets an inode or chunk for the first time. Shared data counts once.
-fn is_first(job: &Job<'_>, key: &[u8]) -> Result<bool> {
+/// Marks an inode or chunk as counted by this pass, and returns whether it was not yet. Shared data thus counts once.
+fn count_once(job: &Job<'_>, key: &[u8]) -> Result<bool> {
     let counted = job.state.get(Table::Counted, key)?;
-    job.state.put(Table::Counted, key, &job.pass).map(|()| counted != Some(job.pass))
+    job.state.put(Table::Counted, key, &job.pass)?;
+    Ok(counted != Some(job.pass))
 }
 
 fn examine(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
@@ -57,7 +58,7 @@ impl Visitor for Estimate {
         examine(job, item)?;
         if !item.stat.is_file()
             || item.looks_unchanged()
-            || (item.stat.nlink() > 1 && !is_first(job, &item.stat.ino().to_be_bytes())?)
+            || (item.stat.nlink() > 1 && !count_once(job, &item.stat.ino().to_be_bytes())?)
         {
             return Ok(());
         }
@@ -65,7 +66,7 @@ impl Visitor for Estimate {
         let bytes = match &item.moosefs.chunks {
             Some(chunks) => chunks
                 .iter()
-                .map(|chunk| Ok(if is_first(job, &sharing::key(chunk))? { chunk.length } else { 0 }))
+                .map(|chunk| Ok(if count_once(job, &sharing::key(chunk))? { chunk.length } else { 0 }))
                 .sum::<Result<u64>>()?,
             None => super::content::allocated(&source, item.stat.len()),
         };

@@ -21,6 +21,7 @@ struct Pattern {
 impl Pattern {
     fn parse(text: &str) -> Result<Self> {
         ensure!(!text.starts_with('!'), "a pattern cannot be negated; write `\\!` for that character");
+        // A final `/` or `/***` restricts the pattern to directories.
         let whole = text.strip_suffix("/***").unwrap_or(text).trim_end_matches('/');
         let (anchor, relative) = match whole.strip_prefix("./").or_else(|| whole.strip_prefix('/')) {
             Some(relative) => (Anchor::Top, relative),
@@ -48,7 +49,8 @@ impl Excluded {
         self.0.is_empty()
     }
 
-    /// Whether a pattern matches a path below the source and the destination. Its directories are not examined.
+    /// Whether a pattern matches a path, which is relative to the source and the destination. Unlike `covers`, it does
+    /// not examine the directories above the path.
     pub(super) fn has(&self, path: &Path, is_directory: bool) -> bool {
         if self.is_empty() {
             return false;

@@ -45,7 +45,8 @@ fn hash(numbers: [u64; 8]) -> u64 {
     xxh3_64(numbers.map(u64::to_le_bytes).as_flattened())
 }
 
-/// Identifies the state of a source object. On MooseFS, a directory's length changes with its whole tree.
+/// Identifies the state of a source object. The length of a directory is left out, because on MooseFS it changes with
+/// anything in its tree.
 pub(super) fn stamp(stat: &fs::Metadata) -> u64 {
     hash([
         stat.ctime().cast_unsigned(),
@@ -151,7 +152,8 @@ impl Item<'_> {
         })
     }
 
-    /// Whether a pass may skip it. A recent stamp does not count: a second change may have left it as it was.
+    /// Whether a pass may skip it. A stamp that was recent when it was recorded does not count: timestamps are coarse,
+    /// so a second change may have left it as it was.
     pub(super) fn is_unchanged(&self) -> bool {
         self.looks_unchanged() && self.record.as_ref().is_some_and(|record| record.is_settled)
     }

@@ -77,11 +77,13 @@ pub(super) struct Job<'a> {
     pub(super) spare_threads: SpareThreads,
     /// A random number that identifies this pass in the state.
     pub(super) pass: u64,
+    /// The start of the pass, less a margin for clock skew and coarse timestamps. A ctime before it is *settled*.
     settled_before_s: i64,
     clock: SystemClock,
     bandwidth: Mutex<TokenBucket>,
     backlog: Mutex<Backlog>,
-    /// The error of a sync. The library reports it only once, and does not name the file.
+    /// The error of a failed sync. The library reports it only once and does not name the file, so it is kept, and no
+    /// copy is confirmed afterwards.
     loss: Mutex<Option<String>>,
     cells: OnceLock<Cluster>,
     /// Why the pass cannot go on.
@@ -103,7 +105,7 @@ impl<'a> Job<'a> {
         let source = options.source.canonicalize().with_context(shown)?;
         let stat = source.metadata().with_context(shown)?;
         ensure!(stat.is_dir(), "{} is not a directory", shown());
-        // Every directory has `.` and `..`.
+        // Every directory has `.` and `..`, so it has entries only if there is a third name.
         let has_entries =
             rustix::fs::Dir::new(walk::open_source(&source).with_context(shown)?)?.nth(2).is_some();
 
@@ -126,7 +128,7 @@ impl<'a> Job<'a> {
         };
         let classes = moosefs
             .as_ref()
-            // Another import may have just created a class.
+            // Another import may have just created one of the classes, so a failure gets a second attempt.
             .map(|tools| import(tools).or_else(|_| import(tools)))
             .transpose()
             .context("cannot import the storage classes; --posix-only ignores them")?
@@ -254,7 +256,8 @@ impl<'a> Job<'a> {
         self.checkpoint_if_due()
     }
 
-    /// Makes further links start from this name of a copy. The pass may still replace the recorded one.
+    /// Records the item's path as the name of its copy, so that further hard links start from it. The name that was
+    /// recorded before may still be replaced by this pass.
     pub(super) fn prefer_name(&self, item: &Item<'_>) -> Result<()> {
         let path = as_bytes(&item.path()).to_vec();
         let Some(record) = item.record.clone().filter(|record| record.path != path) else { return Ok(()) };

@@ -25,13 +25,14 @@ const BYTES_MAX: u64 = 8 << 30;
 /// The largest tree that is examined with one request, during which the MooseFS master serves no other client.
 const TREE_MAX: u64 = 100_000;
 
-/// The class, the trash time and the extra attributes, as the tools print them.
+/// The class, the trash time and the extra attributes, as the tools print them. `None` is a value that is not known.
 pub(super) type Values = [Option<String>; 3];
 
 /// An object to describe.
 pub(super) struct Subject<'a> {
     pub(super) name: &'a OsStr,
     pub(super) stat: &'a Metadata,
+    /// The values that are known without asking, because the whole tree of its directory has them.
     pub(super) known: Values,
     pub(super) needs_chunks: bool,
 }
@@ -56,7 +57,8 @@ impl Description {
     }
 
     pub(super) fn flags(&self) -> impl Iterator<Item = &str> {
-        self.own[2].iter().flat_map(|list| list.split(',')).filter(|flag| *flag != "-")
+        let [_, _, flags] = &self.own;
+        flags.iter().flat_map(|list| list.split(',')).filter(|flag| *flag != "-")
     }
 }
 
@@ -72,7 +74,8 @@ impl MooseFs {
         })
     }
 
-    /// Searches by a tool that this program does not stand in for.
+    /// Finds the directory of `mfsscadmin` in `PATH`. Other tools would not identify it, because this program stands in
+    /// for some of them.
     pub(super) fn find_tools() -> Result<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let found = std::env::split_paths(&path)
@@ -83,7 +86,7 @@ impl MooseFs {
     fn run(&self, directory: &Path, words: &[&str], names: &[&OsStr]) -> Result<Vec<u8>> {
         let mut command = Command::new(self.0.join(words[0]));
         command.args(&words[1..]).args(names.iter().map(|name| Path::new(".").join(name)));
-        // Ctrl-C is for the import, which then ends in order.
+        // The tool gets a process group of its own, so that Ctrl-C reaches only the import, which then ends in order.
         let output = command
             .current_dir(directory)
             .env_remove("MFSHRFORMAT")
@@ -207,6 +210,8 @@ impl<'a> Survey<'a> {
                     .context("the output of mfsgetquota is not that of MooseFS 3 or 4")
             },
         );
+        // For a small tree, one recursive run may show that all its objects have the same value. Whatever is still
+        // unknown after that is asked for the object alone. Only directories have a count of objects.
         let objects = |found: &Description| found.quota.as_ref().map_or(u64::MAX, Quota::objects);
         for (at, tool) in GETTERS.into_iter().enumerate() {
             self.ask(

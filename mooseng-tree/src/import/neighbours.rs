@@ -10,7 +10,8 @@ use mooseng_client::filesystem::Metadata;
 use super::options::Options;
 use super::state::State;
 
-/// A file beside each import's database, which is locked while that import runs.
+/// The file in which an import states the identity of its destination. It is separate from the import's database,
+/// because that is locked while the import runs.
 const FILE: &str = "destination";
 
 /// Identifies a directory under any name, also among the directories of other clusters.
@@ -46,7 +47,8 @@ impl Neighbours {
         self.0.is_empty()
     }
 
-    /// Must precede each change in the copy at `path`. Only `--force` takes a tree over from another import.
+    /// Fails if the copy at `path` is another import's destination, and so must precede each change in that copy. With
+    /// `--force`, this import takes the tree over by removing the other's file.
     pub(super) fn check(&self, options: &Options, path: &Path, copy: &Metadata) -> Result<()> {
         let wanted = copy.is_dir().then(|| identity(copy));
         for (file, _) in self.0.iter().filter(|(_, record)| Some(record) == wanted.as_ref()) {

@@ -59,11 +59,14 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
         excluded: Vec::new(),
     };
     let earlier = job.state.get::<Pairing>(Table::Pairing, &[])?;
+    // `doubt` is the reason to refuse the pass. If there is none, `present` is recorded for the next pass.
     let mut doubt = match earlier {
         _ if job.options.force || tree.metadata(".")?.size == 0 => None,
         Some(earlier) if earlier.destination_inode == present.destination_inode => {
-            // Another directory may be copied, but only --force lets it cause deletions.
-            other_source(job, &earlier, &std::mem::replace(&mut present, earlier.clone()))
+            // Another source directory may be copied, but only --force lets it cause deletions. The earlier pairing
+            // therefore stays the recorded one.
+            let observed = std::mem::replace(&mut present, earlier.clone());
+            other_source(job, &earlier, &observed)
         }
         None if has_older_state(job, &present)? => None,
         _ => {
@@ -71,7 +74,9 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
             foreign_content(job)?
         }
     };
-    if doubt.is_none() && job.options.delete && std::mem::take(&mut present.is_assumed) {
+    if doubt.is_none() && job.options.delete && present.is_assumed {
+        // If nothing would be deleted, the source has all of the unknown content, which then counts as its copy.
+        present.is_assumed = false;
         doubt = first_deletion(job, tree, Path::new(""))?.map(|path| {
             format!(
                 "--delete would remove the copy of {}, but the destination had content before the first recorded pass: check that the source is mounted, review a --dry-run, and use --force",
@@ -79,6 +84,7 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
             )
         });
     }
+    // `dropped` holds the patterns that the last pass excluded and this one does not.
     let mut dropped = std::mem::replace(&mut present.excluded, job.options.exclude.clone());
     dropped.retain(|pattern| !present.excluded.contains(pattern));
     if doubt.is_none() && !dropped.is_empty() {
@@ -184,7 +190,7 @@ pub(super) fn release_mount_points(job: &Job<'_>, tree: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The final slash makes it a prefix of exactly the keys below it.
+/// Returns the key of a path in `Table::MountPoints`. The final slash makes it a prefix of exactly the keys below it.
 fn mount_key(path: &Path) -> Vec<u8> {
     [as_bytes(path), b"/"].concat()
 }
@@ -194,6 +200,7 @@ fn is_mount_root(path: &Path) -> bool {
         .is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
+/// Returns the reason to refuse the pass if its source is not that of the earlier passes.
 fn other_source(job: &Job<'_>, earlier: &Pairing, present: &Pairing) -> Option<String> {
     let source = escape::path(&job.source);
     if (&earlier.file_system, &earlier.mount_point) != (&present.file_system, &present.mount_point) {

@@ -17,7 +17,7 @@ use super::{attributes, pairing};
 /// Examines a directory in which `present` entries are known to be copies.
 pub(super) fn find(job: &Job<'_>, level: &Level, present: u64, verifies: bool) -> Result<()> {
     let Some(fs) = &level.copy else { return Ok(()) };
-    // A directory's length is the number of its entries.
+    // A directory's length is the number of its entries, so it has no extra ones if that equals `present`.
     if fs.metadata(".")?.len() == present && !verifies {
         return Ok(());
     }
@@ -113,6 +113,11 @@ pub(super) fn remove(job: &Job<'_>, fs: &FileSystem, path: &Path, copy: &Metadat
         let entry = entry?;
         is_empty &= remove(job, &inner, &path.join(entry.file_name()), &entry.metadata()?)?;
     }
-    if is_empty { fs.remove_dir(name) } else { fs.set_mode(name, copy.mode) }?;
+    if is_empty {
+        fs.remove_dir(name)?;
+    } else {
+        // This undoes `make_writable`.
+        fs.set_mode(name, copy.mode)?;
+    }
     Ok(is_empty)
 }

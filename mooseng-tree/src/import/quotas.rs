@@ -1,6 +1,7 @@
 //! Carries over the quotas of MooseFS. They are lifted during a pass, because a source may exceed its own, and may have
 //! hard links across their borders.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
@@ -13,13 +14,21 @@ use super::job::Job;
 use super::moosefs::Quota;
 use super::state::{Table, as_bytes, as_path};
 
+// Arguments of `Quota::limits`: ranges of the amounts inodes, length, size and real size.
+const ALL_AMOUNTS: Range<usize> = 0..4;
+const LENGTH: Range<usize> = 1..2;
+const SIZES: Range<usize> = 2..4;
+const REAL_SIZE: Range<usize> = 3..4;
+
 /// Converts a quota. `copies` is the goal of its directory.
 ///
-/// A quota here has one limit on bytes, so the lowest applies. Sizes omit holes, and then so must the count: it is at most
-/// the length and the size in MooseFS.
+/// MooseFS limits length, size and real size, but a quota here has one limit on bytes, so the lowest applies. Sizes
+/// omit holes, so with a limit on either size the quota counts allocated bytes. That count exceeds neither the length
+/// nor the size in MooseFS.
 fn convert(quota: &Quota, copies: u64) -> SetQuotaRequest {
     let [.., size_used, real_size_used] = quota.used;
-    // Only new data gets the directory's goal. This equals the limit divided by that if all files have it.
+    // The real size counts all copies. The room that is left under its limit goes to new data, which gets the
+    // directory's goal, so the result is `size_used + (limit - real_size_used) / copies`.
     let from_real_size = |limit: u64| {
         limit.saturating_add(size_used.saturating_mul(copies)).saturating_sub(real_size_used) / copies
     };
@@ -37,7 +46,7 @@ fn convert(quota: &Quota, copies: u64) -> SetQuotaRequest {
         soft_bytes: below(soft_bytes, hard_bytes),
         hard_bytes,
         grace_s: quota.grace_s,
-        counts_allocated: quota.limits(2..4).then_some(true),
+        counts_allocated: quota.limits(SIZES).then_some(true),
         ..Default::default()
     }
 }
@@ -71,16 +80,16 @@ fn set(job: &Job<'_>, directory: &Path, limits: &SetQuotaRequest) -> Result<()> 
 pub(super) fn note(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
     let Some(quota) = &item.moosefs.quota else { return Ok(()) };
     let path = item.path();
-    if quota.limits(3..4) {
+    if quota.limits(REAL_SIZE) {
         job.report.omit("quotas on realsize, which become limits on the size", Some(&item.shown()));
     }
-    if quota.limits(1..2) && quota.limits(2..4) {
+    if quota.limits(LENGTH) && quota.limits(SIZES) {
         job.report.omit(
             "quotas on length beside one on size, which become limits on the size",
             Some(&item.shown()),
         );
     }
-    if quota.is_grace_rounded && quota.limits(0..4) {
+    if quota.is_grace_rounded && quota.limits(ALL_AMOUNTS) {
         job.report
             .omit("the exact grace period of quotas, which MooseFS prints rounded", Some(&item.shown()));
     }
@@ -88,7 +97,7 @@ pub(super) fn note(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
     if job.options.dry_run {
         return Ok(());
     }
-    if !quota.limits(0..4) {
+    if !quota.limits(ALL_AMOUNTS) {
         return if is_known { job.state.remove(Table::Quotas, as_bytes(&path)) } else { Ok(()) };
     }
     job.state.put(
@@ -96,12 +105,13 @@ pub(super) fn note(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
         as_bytes(&path),
         &convert(quota, job.classes.copies(&item.moosefs).unwrap_or(1)),
     )?;
+    // `lift` has lifted the remembered quotas, and a new directory has none. Any other is lifted here.
     if is_known || item.copy.is_none() { Ok(()) } else { set(job, &path, &unlimited()) }
 }
 
 /// Fails if a directory's copy lacks its limits.
 pub(super) fn compare(job: &Job<'_>, item: &Item<'_>, inode: u64) -> Result<()> {
-    let Some(quota) = item.moosefs.quota.as_ref().filter(|quota| quota.limits(0..4)) else { return Ok(()) };
+    let Some(quota) = item.moosefs.quota.as_ref().filter(|quota| quota.limits(ALL_AMOUNTS)) else { return Ok(()) };
     let wanted = convert(quota, job.classes.copies(&item.moosefs).unwrap_or(1));
     let reply = job.administer(|cells| {
         Ok(cells.owner(inode).call_leader(&GetQuotasRequest { inode, owners: false })?)

@@ -14,7 +14,7 @@ use super::job::Job;
 use super::moosefs::Chunk;
 use super::state::{Record, Table, as_path};
 
-/// The holders of a chunk whose sources have changed that a search examines.
+/// A search for a chunk stops after this many holders whose sources have changed.
 const CHANGED_HOLDERS_MAX: usize = 8;
 
 /// Where the copy of a source inode has a chunk.
@@ -29,7 +29,7 @@ struct ChunkLocation {
     pass: u64,
 }
 
-/// A range that another copy probably has, from an offset on.
+/// An offer: the copy in `record` probably has, from the offset `from` on, the data that belongs in `range`.
 struct SharedRange {
     record: Record,
     from: u64,
@@ -104,6 +104,7 @@ fn unchanged_source(job: &Job<'_>, item: &Item<'_>, record: &Record) -> Option<M
 /// Returns the offers for the copy with the inode number `own`, by ascending range.
 fn offers(job: &Job<'_>, item: &Item<'_>, own: u64) -> Result<Vec<SharedRange>> {
     let Some(chunks) = &item.moosefs.chunks else {
+        // Without MooseFS chunks, the only offer is the old copy of a file that has been renamed.
         let is_alike = |record: &Record| {
             job.destination.find(as_path(&record.path)).is_some_and(|copy| {
                 copy.len() == item.stat.len()
@@ -155,7 +156,8 @@ pub(super) fn share(job: &Job<'_>, item: &Item<'_>, copy: &File) -> Result<Vec<R
             job.report.omit("the sharing of data between cells", Some(&item.shown()));
             continue;
         }
-        // Only files of one class can begin to share.
+        // Only files of one class can begin to share, so the copy takes the donor's class until the end of this
+        // function.
         let donor_class = fs.class(&donor)?;
         if donor_class != class {
             fs.set_class(copy, &donor_class)?;
@@ -187,6 +189,7 @@ fn is_proven(job: &Job<'_>, item: &Item<'_>, record: &Record, donor: &File) -> R
         return Ok(false);
     };
     let donor = donor.metadata()?;
+    // A copy has no fingerprint until it is durable. Without one, only a copy of this pass is trusted.
     let is_intact =
         record.fingerprint.map_or(record.pass == job.pass, |recorded| recorded == fingerprint(&donor));
     Ok(is_intact

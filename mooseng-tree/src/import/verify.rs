@@ -45,7 +45,10 @@ impl Visitor for Verify {
 
     fn leaf(&self, job: &Job<'_>, item: &mut Item<'_>) -> Result<()> {
         let compared = compare(job, item).map(|()| job.report.count(|totals| totals.verified += 1));
-        if let Some(record) = item.record.take_if(|_| compared.is_err()) {
+        if compared.is_err()
+            && let Some(record) = item.record.take()
+        {
+            // Without a fingerprint the copy counts as changed, so the next pass does not skip it.
             job.state.put_record(item.stat.ino(), &Record { fingerprint: None, ..record })?;
         }
         compared

@@ -55,7 +55,7 @@ pub(super) fn run<V: Visitor>(job: &Job<'_>, visitor: &V) -> Result<()> {
 }
 
 impl<V: Visitor> Walk<'_, V> {
-    /// Visits some entries. Returns how many of them the destination has afterwards, at least.
+    /// Visits some entries of a directory. Returns a lower bound on how many of them the destination has afterwards.
     fn batch(&self, level: &Level, uniform: &Values, names: &[OsString]) -> u64 {
         let examine = |name: &OsString| self.unless_failed(level, name, None, self.examine(level, name))?;
         let items: Vec<Item<'_>> = names.par_iter().filter_map(examine).collect();
@@ -143,13 +143,15 @@ impl<V: Visitor> Walk<'_, V> {
             .map(|item| Subject {
                 name: &item.name,
                 stat: &item.stat,
-                // A directory may have been moved into the tree since that was examined.
+                // `uniform` was found earlier in this pass. A directory with a recent ctime may have been moved into
+                // the tree since then, and may have other values.
                 known: if item.stat.is_dir() && !self.job.is_settled(&item.stat) {
                     Values::default()
                 } else {
                     uniform.clone()
                 },
-                // An inline file shares nothing, but a dry run reports its loss.
+                // An inline file shares no chunks. A dry run asks for them anyway, to report those that MooseFS has
+                // lost.
                 needs_chunks: item.stat.is_file()
                     && item.stat.len() > if self.job.options.dry_run { 0 } else { mooseng_types::INLINE_MAX },
             })

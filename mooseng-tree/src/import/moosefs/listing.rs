@@ -11,7 +11,7 @@ const FAST_DELAY_S: u32 = 3600;
 pub(in crate::import) struct Class {
     /// With its name in MooseFS, which may be invalid here.
     pub(in crate::import) definition: pb::StorageClass,
-    /// What the definition lacks. Each continues with "the class NAME".
+    /// What the definition lacks, as phrases that a message continues with "the class NAME".
     pub(in crate::import) omissions: Vec<&'static str>,
 }
 
@@ -38,6 +38,7 @@ impl<'a> Fields<'a> {
 
     fn class(&self, name: &str, description: &str) -> Option<Class> {
         let keep = self.goal("keep_labels");
+        // A goal that equals `keep` is left empty, as for a state without its own.
         let [create, archive] = ["create_labels", "arch_labels"]
             .map(|key| Some(self.goal(key)).filter(|goal| *goal != keep).unwrap_or_default());
         let mode = self.get("arch_mode").unwrap_or("C");

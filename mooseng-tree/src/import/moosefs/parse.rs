@@ -32,7 +32,7 @@ impl Quota {
         self.used[0] + 1
     }
 
-    /// Whether one of these amounts has a limit.
+    /// Whether one of the amounts at these indexes has a limit: 0 is inodes, 1 length, 2 size and 3 real size.
     pub(in crate::import) fn limits(&self, amounts: Range<usize>) -> bool {
         self.soft[amounts.clone()].iter().chain(&self.hard[amounts]).any(Option::is_some)
     }
@@ -40,15 +40,15 @@ impl Quota {
 
 /// Splits the output about `./NAME`s. The names are not escaped, and the further lines of an answer are indented.
 pub(super) fn answers(mut output: &[u8], names: &[&OsStr]) -> Option<Vec<String>> {
-    // MooseFS 4 prefers another name for this tool.
+    // MooseFS 4 prints a line that recommends another name for this tool, which is skipped.
     if output.starts_with(b"mfsgettrashtime is deprecated") {
         output = &output[output.iter().position(|byte| *byte == b'\n')? + 1..];
     }
     let take = |name: &&OsStr| {
         let rest = output.strip_prefix(b"./")?.strip_prefix(name.as_bytes())?.strip_prefix(b":")?;
-        let answer;
-        (answer, output) =
-            rest.split_at(rest.windows(3).position(|bytes| bytes == b"\n./").map_or(rest.len(), |at| at + 1));
+        let end = rest.windows(3).position(|bytes| bytes == b"\n./").map_or(rest.len(), |at| at + 1);
+        let (answer, after) = rest.split_at(end);
+        output = after;
         Some(String::from_utf8_lossy(answer).into())
     };
     names.iter().map(take).collect()
@@ -76,7 +76,8 @@ pub(super) fn quota(text: &str) -> Option<Quota> {
     Some(quota)
 }
 
-/// Returns the one value in a recursive answer about a tree of this many objects.
+/// Returns the value that all objects have, according to a recursive answer about a tree of this many objects; `None`
+/// if they differ, or if the answer is not understood.
 pub(super) fn uniform(text: &str, objects: u64) -> Option<String> {
     let mut only = None;
     let mut total = 0;
@@ -100,14 +101,17 @@ pub(super) fn uniform(text: &str, objects: u64) -> Option<String> {
         total += count;
         are_flags = label.starts_with("attribute");
     }
-    if are_flags && total != objects { (total == 0).then_some("-") } else { only }.map(str::to_owned)
+    // An object without flags is counted in no line. The flags are thus uniform if all objects have the one flag, or
+    // if none has any, which the tools write as `-`.
+    let common = if are_flags && total != objects { (total == 0).then_some("-") } else { only };
+    common.map(str::to_owned)
 }
 
 /// Returns the chunks of a file of this size, without its holes.
 pub(super) fn chunks(text: &str, size: u64) -> Result<Vec<Chunk>> {
     let mut chunks = Vec::new();
     for line in text.lines().map(str::trim) {
-        // A read would wait for it.
+        // A read of a chunk without a valid copy would wait instead of failing, so the file is refused here.
         ensure!(
             !line.starts_with("no valid copies") && !line.starts_with("missing data"),
             "MooseFS has no valid copy of one of its chunks: see mfsfileinfo"
