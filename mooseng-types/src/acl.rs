@@ -90,6 +90,7 @@ impl Entry {
         let tag = Tag::ALL.into_iter().find(|tag| *tag as u16 == u16::from_le_bytes([t0, t1]))?;
         let permissions = u16::from_le_bytes([p0, p1]);
         let id = if tag.is_named() { u32::from_le_bytes(id) } else { NO_ID };
+        // An entry for a named user or group must have a real id.
         (permissions <= ALL && tag.is_named() == (id != NO_ID)).then_some(Self { tag, permissions, id })
     }
 }
@@ -203,6 +204,7 @@ impl Acl {
             Tag::OwningGroup => who.groups.contains(&object.gid),
             tag => tag == Tag::Group && who.groups.contains(&entry.id),
         };
+        // `None` if no group entry matches, and otherwise whether any of the matching ones grants the permissions.
         let by_groups = self.0.iter().filter(is_member).map(|group| grants(group.permissions & mask)).max();
         by_groups.unwrap_or_else(|| self.get(Tag::Other).is_some_and(grants))
     }

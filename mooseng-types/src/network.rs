@@ -122,6 +122,7 @@ impl Addresses {
         let Self::Range(mut next, last) = self else { return None };
         let mut networks = Vec::new();
         loop {
+            // Each step takes the largest network that begins at `next` and does not reach beyond `last`.
             let fits = |bits: &u32| matches!(span(next, *bits), (first, end) if first == next && end <= last);
             let bits = (0..width(next)).find(fits).unwrap_or(width(next));
             networks.push(Network { address: next, bits });

@@ -63,6 +63,7 @@ impl Actor<'_> {
     #[must_use]
     pub fn permits(self, object: &impl AsAttributes, acl: Option<&Acl>, wanted: u16) -> bool {
         let object = &object.attributes();
+        // The owner's bits are at shift 6, the group's at 3, and those of others at 0.
         let grants = |shift: u16| object.mode >> shift & wanted == wanted;
         let is_owner = self.has_uid(object.uid);
         let is_member = self.has_gid(object.gid);
@@ -111,7 +112,8 @@ impl Actor<'_> {
         require(directory.mode & STICKY == 0 || is_exempt, FsError::NotPermitted)
     }
 
-    /// Checks the type of a new object. The only device that needs no privilege is the whiteout.
+    /// Checks the type of a new object. The only device that needs no privilege is the whiteout of overlay file
+    /// systems, a character device with the number 0.
     pub fn check_kind(self, kind: FileKind, rdev: u32) -> Result<(), FsError> {
         let is_device = kind == FileKind::BlockDevice || (kind == FileKind::CharDevice && rdev != 0);
         require(!is_device, FsError::NotPermitted)
@@ -143,12 +145,12 @@ impl Actor<'_> {
         } else {
             is_owner || self.permits(object, acl, WRITE)
         };
-        let only_clears =
+        let only_clears_set_id =
             |mode: u16| mode & !object.mode == 0 && (mode ^ object.mode) & !(SET_UID | SET_GID) == 0;
         let is_explicit = |time| matches!(time, Some(SetTime::At(_)));
         let is_permitted = change.uid.is_none_or(|uid| is_owner && uid == object.uid)
             && change.gid.is_none_or(|gid| is_owner && (gid == object.gid || self.has_gid(gid)))
-            && change.mode.is_none_or(|mode| is_owner || (is_file && is_writer && only_clears(mode)))
+            && change.mode.is_none_or(|mode| is_owner || (is_file && is_writer && only_clears_set_id(mode)))
             && (is_owner || !is_explicit(change.atime))
             && (is_owner || (is_file && is_writer) || !is_explicit(change.mtime));
         require(is_permitted, FsError::NotPermitted)?;

@@ -79,6 +79,7 @@ pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
     }
     let mut rest = text;
     let mut total_ns = 0_u128;
+    // The size of the previous unit. Each unit must be smaller than the one before it.
     let mut last_ns = u64::MAX;
     loop {
         let (number, unit, after) = Decimal::with_unit(rest).ok_or(ParseDurationError)?;

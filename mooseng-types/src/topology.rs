@@ -101,7 +101,8 @@ fn words(line: &str) -> Vec<String> {
     let mut rest = line.split_whitespace().peekable();
     while let Some(word) = rest.next() {
         let continues = match words.as_slice() {
-            // A rack's name may start with either.
+            // A rack's name may start with `-` or `/`, so such a word continues the addresses only if another word
+            // follows.
             [addresses] => {
                 addresses.ends_with(['-', '/']) || word.starts_with(['-', '/']) && rest.peek().is_some()
             }

@@ -8,7 +8,8 @@ use super::{Goal, LabelExpression, Strictness};
 impl Goal {
     /// Returns the goals that a chunk must meet for all of these, the most redundant first, and the least strictness.
     ///
-    /// That is one goal if it meets all others. Otherwise each asks for full copies, and has its own strictness.
+    /// If one of the goals meets all others, it is the only result. Otherwise all are returned, each as full copies and
+    /// with its own strictness. An empty list gives `None`.
     #[must_use]
     pub fn combined(mut goals: Vec<(Self, Strictness)>) -> Option<(Vec<Self>, Strictness)> {
         if goals.len() < 2 {
@@ -33,7 +34,8 @@ impl Goal {
         self.code.map_or(self.copies.len() - 1, |code| code.parity().into())
     }
 
-    /// A goal without labels is met by any layout that survives as many losses.
+    /// Whether a chunk that meets this goal also meets `other`. A goal without labels is met by any layout that is
+    /// spread as it requires and survives as many losses.
     fn meets(&self, other: &Self) -> bool {
         let is_as_spread = other.distinguish.is_none() || other.distinguish == self.distinguish;
         let is_anywhere = other.copies.iter().all(LabelExpression::is_any);

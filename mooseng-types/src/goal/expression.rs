@@ -135,11 +135,12 @@ impl LabelExpression {
         }
     }
 
+    /// Whether it is a region, or a label that is a word and not a capital letter.
     fn is_word(&self) -> bool {
         matches!(&self.0, Node::Has(label) if label.letter().is_none()) || matches!(self.0, Node::In(_))
     }
 
-    /// Whether a letter after it could be taken for part of its last word.
+    /// Whether its text ends in a word, so that a letter directly after it would be read as part of that word.
     pub(super) fn ends_in_word(&self) -> bool {
         match &self.0 {
             Node::Not(inner) => inner.is_word(),
@@ -167,6 +168,8 @@ impl fmt::Display for LabelExpression {
             Node::All(operands) => {
                 let mut word_before = false;
                 for (index, operand) in operands.iter().enumerate() {
+                    // Capital letters stand side by side, as in `AB`, but a word needs `&` between itself and a
+                    // neighbour.
                     let joined = index > 0 && (word_before || operand.is_word());
                     f.write_str(if joined { "&" } else { "" })?;
                     operand.fmt_tight(f)?;

@@ -38,12 +38,14 @@ impl<'a> Parser<'a> {
         self.text.get(self.at..).unwrap_or("")
     }
 
-    /// Returns the next non-space byte.
+    /// Skips spaces, and returns the next byte without consuming it. Some callers use it only to move `at` to that
+    /// byte.
     fn peek(&mut self) -> Option<u8> {
         self.at += self.rest().bytes().take_while(|b| *b == b' ').count();
         self.rest().bytes().next()
     }
 
+    /// Consumes the next byte if it is `byte`, and returns whether it did.
     fn takes(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
         self.at += usize::from(is_next);
@@ -113,6 +115,7 @@ impl<'a> Parser<'a> {
         loop {
             self.peek();
             let at = self.at;
+            // 0 means that no number precedes the servers, which stands for one copy.
             let count = match self.peek() {
                 Some(b'0'..=b'9') => usize::from(self.number(COPIES_MAX as u8, &GoalProblem::TooManyCopies)?),
                 _ => 0,
@@ -131,6 +134,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Parses operands joined by `+`, which means "or". `depth` counts the enclosing brackets and negations.
     fn any(&mut self, depth: usize) -> Result<LabelExpression, GoalError> {
         let mut operands = vec![self.all(depth)?];
         while self.takes(b'+') {
@@ -139,10 +143,12 @@ impl<'a> Parser<'a> {
         Ok(LabelExpression::any_of(operands))
     }
 
+    /// Parses terms joined by "and", which binds tighter than "or".
     fn all(&mut self, depth: usize) -> Result<LabelExpression, GoalError> {
         let mut operands = vec![self.term(depth)?];
         loop {
-            // `ssdA` and `Assd` could be one label, mistyped.
+            // "And" may be implicit, as in `AB`, but not between a word and another label: `ssdA` and `Assd` could be
+            // one label, mistyped.
             let after_word = operands.last().is_some_and(LabelExpression::ends_in_word);
             match self.peek() {
                 Some(b'&') => self.at += 1,

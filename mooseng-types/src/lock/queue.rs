@@ -41,7 +41,8 @@ impl WaitQueue {
     /// Enters a waiter under a ticket of the caller's choice. One that is there already keeps its age.
     pub fn insert(&mut self, ticket: u64, lock: Lock, now: Duration) {
         self.last_ticket = self.last_ticket.max(ticket);
-        self.waiters.entry((ticket, lock.owner)).or_insert(Waiter { ticket, lock, since: now }).lock = lock;
+        let waiter = self.waiters.entry((ticket, lock.owner)).or_insert(Waiter { ticket, lock, since: now });
+        waiter.lock = lock;
     }
 
     /// Removes a waiter.
@@ -63,12 +64,17 @@ impl WaitQueue {
         let mut blocked: Vec<Waiter> = Vec::new();
         for waiter in self.waiters.values() {
             let conflicts = |earlier: &Waiter| earlier.lock.conflicts_with(&waiter.lock);
-            // The earlier waiter may be waiting for an owner that holds a lock already.
+            // An owner that already holds a lock does not yield, because the earlier waiter may be waiting for that
+            // owner.
             let yields = now < waiter.since + YIELD && held.of_owner(waiter.lock.owner).is_empty();
             let is_blocked = held.conflict(&waiter.lock).is_some()
                 || ready.iter().any(conflicts)
                 || (yields && blocked.iter().any(conflicts));
-            if is_blocked { &mut blocked } else { &mut ready }.push(*waiter);
+            if is_blocked {
+                blocked.push(*waiter);
+            } else {
+                ready.push(*waiter);
+            }
         }
         ready
     }
