@@ -1,4 +1,4 @@
-//! Logs the steps of promotions and failbacks.
+//! Proposes the steps of promotions and failbacks to a cell's Raft log, and records their events.
 
 use mooseng_meta::event::{Event, EventRecord};
 use mooseng_meta::mirror::SourceCut;
@@ -22,6 +22,7 @@ impl Worker for FollowRoles {
         let state = round.group.state();
         let Some(map) = round.root.map(|root| root.group.state().cell_map()) else { return };
         let Some(junction) = map.junction_of(cell) else { return };
+        // This is the greatest role that the cell map, or a report from any cell of the junction, shows.
         let Some(heard) = round.reports.greatest_role(map, junction) else { return };
         let others: Vec<_> =
             map.cells_of(junction.id).map(|cell| cell.id).filter(|other| *other != cell).collect();
@@ -82,7 +83,7 @@ fn adopt_base(round: &mut Round<'_>) {
     round.propose(RoleCommand::Settle(role));
 }
 
-/// Words the event of a step.
+/// Returns the text of a step's event, or `None` if the step gets no event.
 fn describe(state: &MetaState, Step { command, problem }: &Step) -> Option<String> {
     let own = state.role();
     let cell = state.cell().raw();

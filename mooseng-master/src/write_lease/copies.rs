@@ -44,9 +44,9 @@ pub(crate) struct Awaited {
 /// What the state and the reports say about an extent.
 #[derive(Clone, Debug)]
 pub(crate) enum CopyView {
-    /// No copy is pending, and none is of use.
+    /// No copy is pending, and none is needed.
     Needless,
-    /// No copy is pending.
+    /// A copy is needed, and none is pending yet.
     Needed,
     /// This pending chunk is of no use any more.
     Outdated(ChunkId),
@@ -131,7 +131,7 @@ impl Job {
     }
 
     fn begin_private(&self, now: Duration) -> Option<CopyStep> {
-        // The writer gets its turn before the new patch is merged.
+        // A job ends once it has installed its copy. The waiting writer thus gets its grant before another copy begins.
         let is_installed = matches!(self.last, Some((CopyStep::Install(_), _)));
         let is_wanted = now < self.last_wanted + WANTED_FOR;
         (is_wanted && !is_installed).then(|| CopyStep::Begin(self.failed.clone()))
@@ -154,7 +154,8 @@ impl Job {
 pub(crate) struct Copier(BTreeMap<Purpose, BTreeMap<ExtentId, Job>>);
 
 impl Copier {
-    /// Records that a copy is wanted, or pending.
+    /// Records that a copy is wanted, or pending. A new one is ignored while `COPIES_MAX` of its purpose are in
+    /// progress.
     pub(crate) fn want(&mut self, purpose: Purpose, at: ExtentId, now: Duration) {
         let jobs = self.0.entry(purpose).or_default();
         if jobs.len() < COPIES_MAX || jobs.contains_key(&at) {
@@ -174,7 +175,8 @@ impl Copier {
     /// Records that a server failed to create a chunk. A private copy ignores that, and asks again until its deadline.
     pub(crate) fn failed(&mut self, chunk: ChunkId) {
         for job in self.0.entry(Purpose::Clone).or_default().values_mut() {
-            if job.last.take_if(|(step, _)| *step == CopyStep::Fill(chunk)).is_some() {
+            if job.last.as_ref().is_some_and(|(step, _)| *step == CopyStep::Fill(chunk)) {
+                job.last = None;
                 job.failed.extend(job.filler);
             }
         }

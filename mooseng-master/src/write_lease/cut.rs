@@ -58,8 +58,11 @@ enum Phase {
         until: Duration,
         /// The time up to which progress postpones `until`.
         latest: Duration,
-        /// The fewest leases seen in this attempt, and when that number was reached or grants were last let through.
-        fewest: (usize, Duration),
+        /// The fewest leases seen in this attempt. An exemption lets new leases begin, and so resets this to
+        /// `usize::MAX` until the next turn counts them.
+        fewest: usize,
+        /// When `fewest` was last set.
+        fewest_since: Duration,
     },
     Pausing {
         until: Duration,
@@ -105,7 +108,7 @@ impl Cutter {
         })
     }
 
-    /// Records that a grant or commit overtook the proposed cut.
+    /// Records that a grant or commit overtook the proposed cut, so that the next proposal is due at once.
     pub(crate) fn overtaken(&mut self) {
         self.propose_at = Duration::ZERO;
     }
@@ -154,7 +157,8 @@ impl Cutter {
         let begin = Phase::Holding {
             until: now + limit,
             latest: now + limit * 2u32.pow(DOUBLINGS_MAX - self.attempts.min(DOUBLINGS_MAX)),
-            fewest: (blockers.len(), now),
+            fewest: blockers.len(),
+            fewest_since: now,
         };
         let are_many = blockers.len() > FEW_LEASES;
         self.turn_at = if are_many { now + LIST_EVERY } else { now };
@@ -168,15 +172,17 @@ impl Cutter {
                 self.attempts = self.attempts.saturating_add(1);
                 self.phase = Phase::Pausing { until: now + limit * PAUSE_FACTOR, late: blockers.to_vec() };
             }
-            Phase::Holding { until, latest, fewest } if blockers.len() < fewest.0 => {
+            Phase::Holding { until, latest, fewest, fewest_since } if blockers.len() < *fewest => {
                 // The first count after an exemption is no progress.
-                if fewest.0 != usize::MAX {
+                if *fewest != usize::MAX {
                     *until = (now + STALL).clamp(*until, *latest);
                 }
-                *fewest = (blockers.len(), now);
+                *fewest = blockers.len();
+                *fewest_since = now;
             }
-            Phase::Holding { fewest, .. } if now >= fewest.1 + STALL + rtt * ROUND_TRIPS => {
-                *fewest = (usize::MAX, now);
+            Phase::Holding { fewest, fewest_since, .. } if now >= *fewest_since + STALL + rtt * ROUND_TRIPS => {
+                *fewest = usize::MAX;
+                *fewest_since = now;
                 self.exempt = blockers.iter().map(|blocker| blocker.lease.holder).collect();
             }
             Phase::Holding { .. } => {}

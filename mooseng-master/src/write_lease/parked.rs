@@ -27,7 +27,7 @@ pub(crate) const PARKED_MAX: usize = 1024;
 pub(crate) struct Parked {
     pub(crate) requests: Vec<Waiting>,
     pub(crate) checked_at: Duration,
-    /// The writers that wait for space. They repeat their requests instead.
+    /// The writers that wait for space. They are not parked, but repeat their requests.
     pub(crate) shortages: Shortages,
     /// The trees whose writers are parked for a snapshot.
     pub(crate) tree_cuts: TreeCuts,
@@ -139,6 +139,7 @@ fn blocking_chunk(
     }
     let found = state.chunk_table().locate(inode, index, 1).ok()?;
     let is_held = match found.first().filter(|(at, ..)| *at == index) {
+        // The file has no chunk at this index yet.
         None => cutter.holds(session),
         Some((_, _, row)) if row.lease.is_some() => false,
         Some((_, chunk, row)) => {

@@ -37,11 +37,13 @@ pub(crate) trait Delegations {
 struct Cut {
     wanted: NewSnapshot,
     asked_at: Duration,
+    /// How many passes over the delegations have begun.
     passes: u8,
     /// The delegations of the present pass that have not come back.
     delegated: Vec<InodeId>,
     cutter: Cutter,
     turn_at: Duration,
+    /// A writer that the cut waits for.
     blocker: Option<SessionId>,
 }
 
@@ -64,7 +66,8 @@ pub(crate) struct TreeCuts {
 }
 
 impl Cut {
-    /// Returns whether everything that was closed before the request has reached the masters.
+    /// Recalls the delegations in the tree. Returns whether everything that was closed before the request has reached
+    /// the masters.
     fn recall_delegations(
         &mut self,
         state: &MetaState,
@@ -87,7 +90,8 @@ impl Cut {
     fn awaits_stand_ins(&mut self, state: &MetaState, now: Duration, work: &mut CutWork) -> bool {
         let missing = state.trees().missing_stand_ins(self.wanted.root, COPIES_MAX);
         let Some(first) = missing.first() else { return false };
-        work.releases_writers |= std::mem::take(&mut self.cutter).is_holding();
+        work.releases_writers |= self.cutter.is_holding();
+        self.cutter = Cutter::default();
         self.blocker = Some(first.holder);
         self.turn_at = now + PAUSED_TURN;
         work.stand_ins.extend(missing.iter().map(|lease| (lease.inode, lease.index)));
