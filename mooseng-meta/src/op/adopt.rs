@@ -1,4 +1,5 @@
-//! Adopts the copies and shards of a lost history, and records the files that it has changed.
+//! Adopts the copies and shards of a lost history, and records the files that it has changed. A *lost history* is what
+//! the masters had applied after the state to which they were restored (docs/design/restore.md).
 
 use std::ops::Range;
 
@@ -23,11 +24,7 @@ pub(crate) fn adopt(tables: &mut Tables, chunk: ChunkId, found: &Adoption) -> Re
         return Err(FsError::Invalid);
     }
 
-    let inode = tables
-        .shared_chunks()
-        .references(chunk, row.is_shared().into())
-        .pop()
-        .map_or(row.inode, |(holder, _)| holder.at.0);
+    let (inode, _) = tables.shared_chunks().position_of(chunk, &row);
     if let (Layout::Copies(listed), Layout::Copies(newest)) = (&row.layout, &found.layout) {
         // Readers accept a newer copy. The committed version stays, so that repair knows to reconcile them.
         let others = listed.iter().filter(|server| !newest.contains(server));
@@ -93,6 +90,7 @@ pub(crate) fn keep_patch(tables: &mut Tables, base: ChunkId) -> Result<Reply, Fs
 
 /// Records the files that a session was writing at the time of the backup. It went on under the same versions.
 pub(super) fn note_writer(tables: &mut Tables, session: SessionId) {
+    // The key of a write lease is the table byte, the session and the chunk.
     let leased = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
     for chunk in tables.rows.collect(&key::leases(session), &[], usize::MAX, leased) {
         if let Some(row) = tables.chunk(chunk).filter(|row| !row.is_detached()) {
@@ -107,6 +105,7 @@ pub(super) fn note_changed(tables: &mut Tables, inode: InodeId) {
 
 /// Drops the record of a file that is deleted.
 pub(super) fn end_file(tables: &mut Tables, inode: InodeId) {
+    // Only a cell that has been restored has such records.
     if tables.timeline.restore.number > 0 && tables.rows.contains(&key::changed_file(inode)) {
         tables.rows.delete(&key::changed_file(inode));
     }

@@ -1,7 +1,7 @@
 //! Tracks which blocks of a file hold data, and keeps their sum in its inode (docs/design/sparse-files.md).
 //!
-//! Both err toward data: a program that takes data for a hole would drop it from a copy or a backup. The exception is
-//! [holes in doubt](super::doubtful_holes), which programs are not shown.
+//! In case of doubt, both count a block as data: a program that takes data for a hole would drop it from a copy or a
+//! backup. The exception is [holes in doubt](super::doubtful_holes), which programs are not shown.
 
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkIndex, FormatVersion, InodeId};
@@ -63,7 +63,7 @@ impl Recount {
             return None;
         }
         let mut indexes: Vec<_> = indexes.into_iter().collect();
-        // The chunk that holds the lower end changes with the size.
+        // A resize also changes the count of the chunk in which the shorter of the two sizes ends.
         let end = file.size.min(size);
         if size != file.size && !end.is_multiple_of(CHUNK_SIZE) {
             indexes.extend(ChunkIndex::of_offset(end));
@@ -83,6 +83,7 @@ impl Recount {
     }
 }
 
+/// Stores the count. `None` stands for a file that is fully allocated.
 fn set_allocated(file: &mut InodeRow, bytes: u64) {
     file.allocated = (bytes < file.size).then_some(bytes);
 }

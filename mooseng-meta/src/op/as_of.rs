@@ -104,6 +104,7 @@ impl Cuts<'_> {
         };
         let Some(path) = self.row_as_of(open, &key::shared::binding(inode)) else { return false };
         let key = key::shared::path(key::shared::PATHS, &path);
+        // An image in a table before `open` means that the row changed between the base and the open snapshot.
         let is_changed =
             |base| self.tables.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
         let row: PathRow = self.row_as_of(open, &key).unwrap_or_default();

@@ -33,6 +33,7 @@ pub(crate) fn set(
     }
     let mut row = tables.need(inode)?;
     row.flags.check_set_attr(change, row.size)?;
+    // These are the chunks that a change of the size affects.
     let mut cut = Vec::new();
     if let Some(size) = change.size
         && let Some(end) = resized_at(tables, inode, size)?

@@ -35,12 +35,13 @@ pub(crate) fn reserve(
     }
     let class_hash = class_hash(tables, class)?;
     let start = tables.counters.next_chunk.next_multiple_of(RESERVED_CHUNKS_MAX.into());
-    // The highest id ends an aligned range, so the other ids exist too.
+    // A cell's ids end at a multiple of `RESERVED_CHUNKS_MAX`, so if the first id of an aligned range exists, all do.
     let first = ChunkId::of_cell(tables.cell, start)?;
 
     tables.counters.next_chunk = start + u64::from(count);
     let mut held = tables.chunk_table().reservations_of(session);
-    // A client that loses track of reservations must not be left without any.
+    // At the limit, the oldest reservation makes way. A client that has lost track of its reservations could otherwise
+    // never get another.
     if held.len() >= CHUNK_RESERVATIONS_MAX {
         discard(tables, whole(held.remove(0)));
     }
@@ -84,6 +85,7 @@ pub(crate) fn forget_all(tables: &mut Tables) {
     }
 }
 
+/// Describes the return of a reservation of which every id may have been used.
 fn whole(first: ChunkId) -> ReturnedChunks {
     ReturnedChunks { first, used: RESERVED_CHUNKS_MAX }
 }
@@ -92,6 +94,7 @@ fn whole(first: ChunkId) -> ReturnedChunks {
 fn discard(tables: &mut Tables, ReturnedChunks { first, used }: ReturnedChunks) {
     let Some(row) = tables.chunk_table().chunk_reservation(first) else { return };
     tables.rows.delete(&key::chunk_reservation(first));
+    // The shard index 0 stands for a full copy.
     let dead = DeadChunk(row.servers.iter().map(|server| (*server, 0)).collect());
     let dead = bytes::Bytes::from(dead.encode(tables.format_version));
     for (position, chunk) in row.open_ids(first) {
@@ -165,6 +168,7 @@ pub(crate) fn commit(
         tables.rows.delete(&key::inline(inode));
     }
     tables.set_size(&mut file, length.into());
+    // The chunk has no holes, so the file is fully allocated.
     file.allocated = None;
     file.touch(stamp);
     file.count_change();

@@ -49,7 +49,8 @@ pub(crate) fn create_predefined_coded(tables: &mut Tables) {
     }
 }
 
-/// Returns the ids that a new class may take if they are free.
+/// Returns the ids that a new class may take if they are free. They begin at a floor, which `remove` raises so that the
+/// id of a removed class is not used again.
 fn new_ids(tables: &Tables) -> impl Iterator<Item = ClassId> + use<> {
     let floor = tables.row(&key::CLASS_FLOOR).map_or(0, |Number(floor)| floor);
     (floor..).map_while(|id| u16::try_from(id).ok()).map(ClassId::from_raw)
@@ -81,11 +82,11 @@ pub(crate) fn create(tables: &mut Tables, class: &StorageClass) -> Result<Reply,
 /// Redefines a class.
 pub(crate) fn change(tables: &mut Tables, id: ClassId, class: &StorageClass) -> Result<Reply, FsError> {
     let known = tables.goals().classes();
-    let now = known.iter().find(|(known, _)| *known == id).map(|(_, now)| now).ok_or(FsError::NotFound)?;
+    let old = known.iter().find(|(known, _)| *known == id).map(|(_, old)| old).ok_or(FsError::NotFound)?;
     if !is_supported(tables, class) {
         return Err(FsError::NotSupported);
     }
-    if id == DEFAULT && now.name != class.name {
+    if id == DEFAULT && old.name != class.name {
         return Err(FsError::NotPermitted);
     }
     if known.iter().any(|(known, other)| *known != id && other.name == class.name) {
@@ -111,7 +112,7 @@ pub(crate) fn import(tables: &mut Tables, classes: &[StorageClass], replace: boo
             return Err(FsError::Invalid);
         }
         match known.iter().find(|(_, known)| known.name == class.name) {
-            Some((_, now)) if now == class => {}
+            Some((_, old)) if old == class => {}
             Some((id, _)) if replace => changes.push((*id, class)),
             Some(_) => return Err(FsError::Exists),
             None => changes.push((free.next().ok_or(FsError::NoSpace)?, class)),

@@ -64,7 +64,8 @@ pub(crate) fn commit(
 ) -> Result<Reply, FsError> {
     tables.need_session(session)?;
     let mut file = tables.need_file(inode)?;
-    // A merge sets the flag without waiting for leases. Their holders' writes are concurrent with it.
+    // In a shared directory, a merge may make the file immutable without waiting for its leases. The holders' writes
+    // are concurrent with that change, so their commits skip the check.
     if chunks.is_empty() || !tables.is_shared() {
         file.flags.check_mutable()?;
     }

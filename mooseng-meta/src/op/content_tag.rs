@@ -13,7 +13,8 @@ use crate::key::pin as key;
 use crate::snapshot::{ContentTag, SnapshotId};
 use crate::tables::{Cuts, CutsMut};
 
-/// The position of the number of forced recoveries in a tag's version, above the chunk version and one flag.
+/// The layout of a tag's `change`: bit 0 is set if the chunk is settled, the next 32 bits are its granted version, and
+/// the number of forced recoveries begins at this bit.
 const RECOVERIES_SHIFT: u32 = 33;
 
 impl ContentTag {
@@ -42,6 +43,7 @@ impl Cuts<'_> {
     /// tag only because the local copies may have changed.
     pub(crate) fn original_tag(self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
         let change = self.content_version(row);
+        // This compares all bits below the number of recoveries.
         let is_same_version = |row: &TagRow| (row.valid_at ^ change).trailing_zeros() >= RECOVERIES_SHIFT;
         let stored = self.tables.row::<TagRow>(&key::content_tag(chunk)).filter(is_same_version);
         stored.map_or(ContentTag { chunk, change }, |stored| stored.tag)
@@ -75,7 +77,8 @@ impl Cuts<'_> {
         self.tables.row(key::RECOVERIES).map_or(0, |Number(count)| count)
     }
 
-    /// Reconciliation may change the bytes that readers get, and ends under the version that it began with.
+    /// Returns the `change` of a chunk's own tag. Reconciliation may change the bytes that readers get, but ends under
+    /// the version that it began with. The settled bit makes the tag differ nevertheless.
     fn content_version(self, row: &ChunkRow) -> u64 {
         let is_settled = row.committed == row.granted && !row.differs;
         (self.recoveries() << RECOVERIES_SHIFT) | (u64::from(row.granted.raw()) << 1) | u64::from(is_settled)

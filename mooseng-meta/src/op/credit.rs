@@ -13,11 +13,12 @@ use crate::usage::Usage;
 const SURPLUS_MAX: Amount = Amount { inodes: 4096, bytes: 256 << 20 };
 /// The overdraft at which write-back is refused. A mount buffers far less before it learns of a quota.
 const OVERDRAFT_MAX: Amount = Amount { inodes: 1 << 16, bytes: 4 << 30 };
-/// The carries that are taken into account. Each is a tree that is being written more than 64 levels deep.
+/// The most carries that are taken into account. A *carry* is usage that has yet to be added to the totals of the
+/// directories above. Each comes from a tree that is being written more than 64 levels deep.
 const CARRIES_MAX: usize = 256;
 
 impl Accounts<'_> {
-    /// Returns the sessions that have credit. That of a lapsed one blocks no other.
+    /// Returns the sessions that have credit. Lapsed ones are left out, so that their credit blocks no other session.
     #[doc(hidden)]
     pub fn credit_holders(self, account: Account) -> impl Iterator<Item = (SessionId, Amount)> {
         self.tables
@@ -113,7 +114,7 @@ pub(crate) fn grant(tables: &mut Tables, request: &CreditRequest) -> Result<Repl
     Ok(Reply::Done)
 }
 
-/// Takes a session's credit back. Its overdraft lasts as long as the limit is exceeded.
+/// Takes a session's credit back. Its overdraft stays, but only up to the amount by which the limit is exceeded.
 pub(crate) fn take_back(tables: &mut Tables, session: SessionId, account: Account) -> Reply {
     let overdraft = tables.quotas.credit(account, session).overdraft.zip(excess(tables, account), u64::min);
     put(tables, account, session, Credit { overdraft, ..Credit::default() });
@@ -126,6 +127,7 @@ pub(super) fn end_session(tables: &mut Tables, session: SessionId) {
     }
 }
 
+/// Returns the amount by which an account exceeds its limit.
 fn excess(tables: &Tables, account: Account) -> Amount {
     tables
         .accounts()
@@ -140,7 +142,7 @@ pub(super) fn debit(tables: &mut Tables, account: Account, growth: Amount) {
     };
     let mut credit = tables.quotas.credit(account, session);
     if !growth.fits(credit.left) {
-        // One small write can make a sparse file arbitrarily long.
+        // One small write can make a sparse file arbitrarily long, so a single debit adds only a limited overdraft.
         let uncovered = (growth - credit.left).zip(SURPLUS_MAX, u64::min);
         credit.overdraft = (credit.overdraft + uncovered).zip(excess(tables, account), u64::min);
     }

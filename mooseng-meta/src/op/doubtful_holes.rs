@@ -119,7 +119,7 @@ fn filled_holes(view: &ChunkRow, zeros: &ByteRanges) -> ByteRanges {
 fn count_as_data(tables: &mut Tables, (inode, index): ExtentId, blocks: &ByteRanges) {
     let Some(mut file) = tables.inode(inode) else { return };
     let Some((top, row)) = tables.chunk_at(inode, index) else { return };
-    // A mirror has received the file without the holes that were in doubt.
+    // Rounds do not ship holes in doubt. The file counts as changed, so that a mirror gets the holes that remain.
     tables.rows.mark_changed(&key::inode(inode));
     if blocks.is_empty() {
         return;

@@ -1,7 +1,7 @@
 //! Moves the files that a deposed primary has changed since the common cut to `lost+found/failback-GENERATION`.
 //!
 //! The walk visits every name, because a file does not know its own. Each file gets a new inode, since the successor's
-//! version has the same count. Its chunks are not copied.
+//! version of it will take the old one. Its chunks are not copied.
 
 use bytes::Bytes;
 use mooseng_types::{AclKind, ChunkIndex, FileName, FsError, InodeFlags, InodeId, TimeNs};
@@ -34,6 +34,7 @@ pub(super) fn begin(tables: &mut Tables) {
 /// `None` if the changes since are unknown; then everything is kept.
 fn common_cut(tables: &Tables) -> Option<SnapshotId> {
     let all = tables.rows.snapshots();
+    // The changes are known only if the new primary has acknowledged a cut.
     all.subscriber(tables.role.role.primary)?.acknowledged?;
     let oldest = all.subscribers.values().filter_map(|subscriber| Some(subscriber.acknowledged?.0)).min()?;
     all.is_kept(oldest).then_some(oldest)
@@ -60,6 +61,7 @@ fn visit_next(
     since: Option<SnapshotId>,
 ) -> Result<usize, FsError> {
     let depth = walk.path.len();
+    // An empty path means that the walk is over. The full cost ends the step.
     let Some(at) = walk.path.last() else { return Ok(STEP_MAX) };
     let found =
         tables.rows.collect(&key::dentries(at.inode), &at.next, 1, links::parse_entry).pop().flatten();
@@ -70,6 +72,7 @@ fn visit_next(
     let inode = dentry.inode;
     let row = tables.need(dentry.inode)?;
     let mut cost = 1;
+    // A row has a before-image if it has changed since the cut. Without a cut, every row counts as new.
     let image = |key: &[u8]| {
         since.map_or(Some(Image::Absent), |snapshot| Some(tables.rows.first_image(snapshot, key)?.1))
     };
@@ -90,6 +93,7 @@ fn visit_next(
         links::link(tables, directory, &local::free_name(tables, directory, &name), copy);
         remove_name(tables, parent, &name, inode, copy);
     }
+    // The walk continues at the lowest key after this entry.
     walk.path[depth - 1].next = [&key::dentry(parent, &name)[..], &[0]].concat();
     if row.is_dir() && !local::is_local(tables, inode) {
         walk.path.push(WalkedDirectory { inode, name, copy: None, next: Vec::new() });
@@ -121,7 +125,7 @@ fn copy_path(tables: &mut Tables, stamp: TimeNs, path: &mut [WalkedDirectory]) -
     parent.ok_or(FsError::NotFound)
 }
 
-/// A read-only cell could never clear these flags.
+/// Clears the flags that would prevent the removal of a kept object. A read-only cell could never clear them later.
 fn removable(flags: InodeFlags) -> InodeFlags {
     flags.with(InodeFlags::RESTRICTIONS | InodeFlags::SNAPSHOT, false)
 }

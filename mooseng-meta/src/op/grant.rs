@@ -104,11 +104,13 @@ fn grant_copies(
     servers: Servers<'_>,
     attr: Attributes,
 ) -> Result<Reply, FsError> {
-    // Such a chunk exists only until the leader notices that a server has changed its region.
+    // A chunk that depends on one region must not be written while the regions are protected. Such a chunk exists only
+    // until the leader notices that a server has changed its region.
     if tables.goals().is_protected() && !tables.goals().survives(&row.layout) {
         return Err(FsError::LeaseHeld);
     }
     if row.lease.is_none() {
+        // A full patch gets no further lease. The leader merges it first.
         if row.is_full() {
             return Err(FsError::LeaseHeld);
         }
@@ -170,11 +172,11 @@ pub(crate) fn grant_shards(
     if tables.format_version < FormatVersion::DIRECT {
         return Err(FsError::NotSupported);
     }
-    let is_small =
+    let has_inline_data =
         place.index.raw() == 0 && tables.inline(place.inode).is_some_and(|content| !content.is_empty());
     // A writer may commit without some of its shards, and the rest could depend on one region.
     let has_regions = tables.regions.protection().is_some();
-    if is_small || has_regions || tables.chunk_at(place.inode, place.index).is_some() {
+    if has_inline_data || has_regions || tables.chunk_at(place.inode, place.index).is_some() {
         // Using m + 1 copies tolerates the same number of failures.
         let copies = &stripe.servers()[..usize::from(stripe.m()) + 1];
         let servers =

@@ -13,6 +13,7 @@ const EXPIRED_KEPT_S: u64 = 24 * 3600;
 
 /// Adds a token. If the table is full, expired and revoked tokens make way.
 pub(crate) fn create(tables: &mut Tables, token: &JoinToken) -> Result<Reply, FsError> {
+    // Export 0 stands for a token that confines its machines to no export.
     let needed = if token.export == 0 { FormatVersion::OPERATIONS } else { FormatVersion::SECURITY };
     if tables.format_version < needed {
         return Err(FsError::NotSupported);
@@ -51,6 +52,8 @@ pub(crate) fn redeem(tables: &mut Tables, id: u64, by: &TokenUse) -> Result<Repl
     } else if earlier.is_none() && token.is_used_up() {
         return Err(FsError::InUse);
     }
+    // Master number 0 means none. A machine keeps the number of its earlier use. Otherwise, if it asks for one, it gets
+    // at least that, and more than any number reserved so far.
     let master = match earlier.map_or(0, |at| token.uses[at].master) {
         0 if by.master > 0 => {
             let reserved = tables

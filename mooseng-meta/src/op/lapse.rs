@@ -54,6 +54,7 @@ impl SessionTable<'_> {
         self,
         is_wanted: impl Fn(SessionId) -> bool,
     ) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
+        // The key of a write lease is the table byte, the session and the chunk.
         let leases = self.tables.rows.collect(b"l", &[], usize::MAX, |key, _| {
             (SessionId::from_raw(key::number_at(key, 1)), ChunkId::from_raw(key::number_at(key, 9)))
         });

@@ -57,6 +57,7 @@ pub(crate) fn set(tables: &mut Tables, inode: InodeId, lock: Lock, unlock: bool)
             return Err(FsError::WouldBlock);
         }
     }
+    // The limits apply only if the number of locks grows. An unlock can make it grow too, by splitting a range.
     if let Ok(growth @ 1..) = usize::try_from(file.table.growth(owner, range, (!unlock).then_some(mode))) {
         let here = file.table.of_session(owner.session).count();
         if here + growth > FILE_LOCKS_MAX || tables.locks.usage(owner.session).locks + growth > LOCKS_MAX {
@@ -113,6 +114,7 @@ pub(crate) fn revoke(tables: &mut Tables, inode: InodeId, session: SessionId, fo
 
 /// Ends a session's write leases in one of its locked files, or in all of them.
 pub(super) fn end_write_leases(tables: &mut Tables, session: SessionId, only: Option<InodeId>) {
+    // The key of a write lease is the table byte, the session and the chunk.
     let chunk = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
     for chunk in tables.rows.collect(&key::leases(session), &[], usize::MAX, chunk) {
         let Some(mut row) = tables.chunk(chunk) else { continue };
@@ -176,6 +178,7 @@ pub(crate) fn end_session(tables: &mut Tables, session: SessionId) {
         remove(tables, inode, session);
     }
     let revoked: Vec<InodeId> = tables.locks.revoked(session).collect();
+    // This deletes the records of the revocations. The fence that it sets is deleted next.
     acknowledge(tables, session, 0, &revoked);
     if tables.locks.fences.remove(&session).is_some() {
         tables.rows.delete(&key::lock_fence(session));

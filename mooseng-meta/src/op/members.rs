@@ -22,17 +22,21 @@ pub(crate) fn join(tables: &mut Tables, new: &NewMember) {
 
 pub(crate) fn admit(tables: &mut Tables, cell: CellId) -> Result<(), FsError> {
     let mut members = tables.members.clone().ok_or(FsError::NotSupported)?;
-    require(cell != tables.cell && !members.evicted.contains(&cell) && members.peers.insert(cell))?;
+    require(cell != tables.cell && !members.evicted.contains(&cell))?;
+    let is_new = members.peers.insert(cell);
+    require(is_new)?;
     tables.cells_mut().put_members(members);
     Ok(())
 }
 
 pub(crate) fn evict(tables: &mut Tables, cell: CellId) -> Result<(), FsError> {
     let mut members = tables.members.clone().ok_or(FsError::NotSupported)?;
-    require(cell != tables.cell && members.evicted.insert(cell))?;
+    require(cell != tables.cell)?;
+    let is_newly_evicted = members.evicted.insert(cell);
+    require(is_newly_evicted)?;
     members.peers.remove(&cell);
     if members.peers.is_empty() {
-        // No round will complete it, so it is the directory now.
+        // No peer is left to send this cell a round, so what it has counts as the complete directory.
         let role = RoleState { is_complete: true, ..tables.role };
         tables.cells_mut().put_role(role);
     }
@@ -40,11 +44,13 @@ pub(crate) fn evict(tables: &mut Tables, cell: CellId) -> Result<(), FsError> {
     Ok(())
 }
 
+/// Checks that this cell is a member that is not sealed, and has not yet answered this attempt to remove it.
 fn must_be_unanswered(tables: &Tables, attempt: u64) -> Result<(), FsError> {
     tables.members.as_ref().ok_or(FsError::NotSupported)?;
     require(attempt > tables.cell_state.answered_attempt && !tables.cell_state.is_sealed)
 }
 
+/// Begins an attempt to remove this member: its mounts are asked to flush.
 pub(crate) fn leave(tables: &mut Tables, attempt: u64) -> Result<(), FsError> {
     must_be_unanswered(tables, attempt)?;
     require(tables.role.stage == RoleStage::Steady)?;
@@ -53,6 +59,8 @@ pub(crate) fn leave(tables: &mut Tables, attempt: u64) -> Result<(), FsError> {
     Ok(())
 }
 
+/// Ends an attempt at removal. A frozen cell is sealed if none of its changes would be lost. Any other accepts writes
+/// again.
 pub(crate) fn answer(tables: &mut Tables, attempt: u64) -> Result<(), FsError> {
     must_be_unanswered(tables, attempt)?;
     let is_sealed = tables.role.stage == RoleStage::Frozen && tables.cells().has_nothing_unique();

@@ -74,6 +74,7 @@ impl Cuts<'_> {
         self.tables.shared_chunks().base_of(row)
     }
 
+    /// Returns the pin that a chunk has without any row: a round of this snapshot ships it, and it is unchanged since.
     fn implicit_pin(self, snapshot: SnapshotId, chunk: ChunkId, row: &ChunkRow) -> Option<PinnedExtent> {
         let (chunk, row) = self.committed(chunk, row)?;
         let mut rounds = self
@@ -101,11 +102,10 @@ impl Cuts<'_> {
         {
             return None;
         }
-        let below = row
-            .below
-            .clone()
-            .and_then(|below| Some((self.tables.shared_chunks().base_of(row)?.1.valid_length, below)));
-        let below = below.map(|(length, below)| (below, length));
+        let below = row.below.clone().and_then(|below| {
+            let (_, base) = self.tables.shared_chunks().base_of(row)?;
+            Some((below, base.valid_length))
+        });
         Some(PinnedExtent { chunk, valid_length: row.valid_length, below })
     }
 
@@ -123,6 +123,7 @@ impl Cuts<'_> {
     /// Returns the longest pin on the chunk at a position. The others are prefixes of it.
     #[must_use]
     pub fn extent_to_clone(self, at: ExtentId) -> Option<PinnedExtent> {
+        // Only an open snapshot can pin a chunk.
         self.tables.rows.snapshots().open().next()?;
         let (chunk, row) = self.tables.chunk_at(at.0, at.1)?;
         self.pins_on(chunk, &row)
@@ -144,7 +145,8 @@ impl Cuts<'_> {
                 .any(|snapshot| matches!(pin(snapshot), Some(Pin::Shared(_))))
     }
 
-    /// Whether a grant must wait until the pins at a position have a clone, or have ended. A patch needs servers.
+    /// Whether a grant must wait until the pins at a position have a clone, or have ended. It need not if it can put a
+    /// patch over the pinned chunk, which takes shared chunks, servers for the patch, and no lease on the chunk.
     #[must_use]
     #[doc(hidden)]
     pub fn awaits_clone(self, at: ExtentId, has_servers: bool) -> bool {
@@ -185,6 +187,7 @@ impl CutsMut<'_> {
         if chunk != placed {
             self.tables.kill_row(placed, placed_row.clone());
         }
+        // The lease ends here, and its holder may have written to only some of the copies.
         row.differs |= row.lease.is_some();
         self.tables.set_lease(chunk, &mut row, None);
         if self.tables.shared_chunks().shares_chunks() {
@@ -366,6 +369,8 @@ pub(crate) fn sweep(tables: &mut Tables) -> Reply {
         }
         tables.rows.delete(key);
     }
+    // After a full batch, pins may be left. The row of the total then stays, because `snapshot_to_sweep` finds the
+    // snapshot by it.
     match pins.len() {
         UNPIN_MAX => tables.rows.put(&key::preserved_bytes(snapshot.raw()), Number(bytes).encode().into()),
         _ => tables.rows.delete(&key::preserved_bytes(snapshot.raw())),

@@ -75,7 +75,8 @@ pub(crate) fn linked(
     if needs_links(tables, inode, directory)
         || first.is_some_and(|first| !exports_around(tables, first).is_empty())
     {
-        // In a mirror the only name may have a row already. A second one would outlive it.
+        // The first name is not known here, so its back-reference gets an empty name. In a mirror it may have a
+        // back-reference already, and a second one would outlive the name.
         if let Some(first) = first.filter(|first| !has_rows(tables, &rows::link(inode, *first, b""))) {
             put_link(tables, inode, first, b"");
         }

@@ -73,6 +73,7 @@ pub(crate) fn begin(tables: &mut Tables, at: ExtentId, servers: &[ServerId]) -> 
         row.below.as_ref().is_some_and(|below| tables.shared_chunks().is_shared_chunk(below.chunk));
     let merges = tables.shared_chunks().merges_all(source, &row)
         || !(has_shared_base || tables.shared_chunks().is_immutable(source, &row));
+    // A copy that does not merge everything is itself a patch, and so needs a successor.
     if !merges {
         tables.shared_chunks_mut().reserve_successor(chunk);
     }

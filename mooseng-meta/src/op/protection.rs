@@ -63,8 +63,9 @@ impl Goals<'_> {
 }
 
 impl GoalsMut<'_> {
-    /// Records that a chunk's layout changes, or that it is new. If it becomes dependent on one region during
-    /// recovery, the generation rises, which voids a decision to end the recovery that is already in the log.
+    /// Records that a chunk's layout changes, or that the chunk is new (`before` is `None`). If it becomes dependent on
+    /// one region during recovery, the generation rises, which voids a decision to end the recovery that is already in
+    /// the log.
     pub(crate) fn note_layout(&mut self, before: Option<&Layout>, after: &Layout) {
         let is_exposed = self.tables.regions.state == RegionState::Recovering
             && !self.tables.goals().survives(after)

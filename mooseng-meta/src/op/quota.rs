@@ -37,6 +37,7 @@ impl<'a> Accounts<'a> {
         let left =
             |since: Option<TimeNs>| Some(u64::from(quota.grace_s).saturating_sub(now.seconds_since(since?)));
         let [inodes, bytes] = alarm.unwrap_or_default().over_since.map(left);
+        // A soft limit is enforced only once its grace period has run out.
         let in_force = |left, soft| if left == Some(0) || quota.grace_s == 0 { soft } else { UNLIMITED };
         let soft =
             Amount { inodes: in_force(inodes, quota.soft.inodes), bytes: in_force(bytes, quota.soft.bytes) };
@@ -98,6 +99,8 @@ pub(super) fn install(tables: &mut Tables, holder: InodeId, shipped: &BTreeMap<B
     let new = shipped.iter().map(|(name, value)| {
         Some((key::account_in_quota(&[&prefix[..], name].concat())?, Quota::decode(value).ok()))
     });
+    // Each old quota is paired with `None`, which removes it. In the map, a shipped quota of the same account replaces
+    // that pair.
     for (account, quota) in old.into_iter().chain(new).flatten().collect::<BTreeMap<_, _>>() {
         put(tables, account, quota.as_ref());
     }
@@ -108,6 +111,7 @@ pub(super) fn update_alarm(tables: &mut Tables, account: Account) {
     let key = key::of(key::ALARMS, account);
     let used = tables.accounts().account_usage(account).amount(tables.quotas.counts(account));
     let old: Option<Alarm> = tables.row(&key);
+    // This is the highest usage without an alarm: just below nine tenths of the lower limit.
     let threshold = |soft: u64, hard: u64| match soft.min(hard) {
         UNLIMITED => UNLIMITED,
         limit => (limit - limit / 10).saturating_sub(1),

@@ -37,6 +37,7 @@ pub(crate) fn orphans(tables: &mut Tables, inodes: &[InodeId]) -> Reply {
 /// costs a seek in every level of the store.
 fn scan_neighbours(tables: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<(ChunkIndex, ChunkId)>> {
     let mut lists = BTreeMap::new();
+    // Neighbours differ only in the last byte of their ids, so their keys have a common prefix.
     let are_neighbours = |a: &InodeId, b: &InodeId| a < b && a.raw() >> u8::BITS == b.raw() >> u8::BITS;
     for group in inodes.chunk_by(are_neighbours).filter(|group| group.len() > 1) {
         let from = key::file_chunks(group[0]);
@@ -48,16 +49,19 @@ fn scan_neighbours(tables: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec
             )
         };
         let rows = tables.rows.collect(&from[..from.len() - 1], &from, limit, read);
+        // A scan that has reached its limit may lack chunks of its last file, and of all later ones.
         let cut_at = rows.get(limit - 1).map(|(inode, _)| inode);
         for inode in group.iter().take_while(|inode| cut_at.is_none_or(|cut_at| *inode < cut_at)) {
-            let own =
-                rows[rows.partition_point(|row| row.0 < *inode)..].iter().take_while(|row| row.0 == *inode);
-            lists.insert(*inode, own.map(|row| row.1).collect());
+            let start = rows.partition_point(|(file, _)| file < inode);
+            let own = rows[start..].iter().take_while(|(file, _)| file == inode);
+            lists.insert(*inode, own.map(|(_, placed)| *placed).collect());
         }
     }
     lists
 }
 
+/// Removes an orphan, or some of its chunks if it has very many. `chunks` is its complete list, if a scan has read
+/// that.
 fn reap(tables: &mut Tables, inode: InodeId, chunks: Option<Vec<(ChunkIndex, ChunkId)>>) {
     let Some(row) = tables.inode(inode) else { return };
     if row.is_file() {

@@ -53,6 +53,7 @@ fn tighten(policy: &mut Security, own: Security, common: u64) {
     policy.revoked_nodes.extend(own.revoked_nodes);
     let has =
         |all: &[Authority], one: &Authority| all.iter().any(|known| known.certificate == one.certificate);
+    // An authority from before the two parted stays only if `own` has not retired it.
     policy.authorities.retain(|authority| authority.since > common || has(&own.authorities, authority));
     for added in own.authorities.into_iter().rev().filter(|authority| authority.since > common) {
         if !has(&policy.authorities, &added) {
@@ -84,6 +85,7 @@ fn reinstate_exports(tables: &mut Tables, lost: &[Export], next: u64, is_amended
         let merged = match tables.exports.get(&lost.id) {
             Some(own) if is_amended => stricter(own, lost),
             Some(own) => Export { path: own.path.clone(), ..lost.clone() },
+            // This state once had the export, so it has been removed here.
             None if u64::from(lost.id.raw()) < tables.timeline.restore.known_exports => continue,
             None if tables.exports.len() >= EXPORTS_MAX => continue,
             None if tables.exports.values().any(|export| export.name.eq_ignore_ascii_case(&lost.name)) => {

@@ -90,7 +90,7 @@ pub(crate) fn end_reconcile(
     zeros: &ByteRanges,
 ) -> Result<Reply, FsError> {
     let mut row = tables.chunk(chunk).ok_or(FsError::Stale)?;
-    // Shards never change version.
+    // This refuses an erasure-coded chunk, because shards never change their version.
     row.layout.copies()?;
     if row.lease.is_some() || row.granted != version || row.is_uncommitted() {
         return Err(FsError::Stale);
@@ -121,6 +121,7 @@ fn mirrored_views(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> Vec<ChunkR
     }
     let mut views = Vec::new();
     for (holder, _) in tables.shared_chunks().references(chunk, usize::MAX) {
+        // The references of live files come first.
         if !holder.is_live_file() {
             break;
         }

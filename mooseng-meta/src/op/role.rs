@@ -8,10 +8,12 @@ use crate::key;
 use crate::role::{Failback, Role, RoleStage, RoleState};
 use crate::tables::{Cells, CellsMut, Tables};
 
+/// Refuses a step that does not fit the cell's state.
 pub(super) fn require(condition: bool) -> Result<(), FsError> {
     if condition { Ok(()) } else { Err(FsError::Stale) }
 }
 
+/// Adopts a greater role that the cell map or another cell has.
 pub(crate) fn follow(tables: &mut Tables, role: Role) -> Result<(), FsError> {
     let old = tables.role;
     require(role > old.role)?;
@@ -27,6 +29,7 @@ pub(crate) fn follow(tables: &mut Tables, role: Role) -> Result<(), FsError> {
         });
         return Ok(());
     }
+    // During a takeover, subscribers show that `take_over` has run at least once.
     let has_begun = !tables.rows.snapshots().subscribers.is_empty();
     match old.stage {
         RoleStage::Steady | RoleStage::Flushing if was_primary => {
@@ -48,6 +51,7 @@ pub(crate) fn follow(tables: &mut Tables, role: Role) -> Result<(), FsError> {
     Ok(())
 }
 
+/// Makes this mirror the primary of a later generation, without the consent of the present one.
 pub(crate) fn force(tables: &mut Tables, generation: u64) -> Result<(), FsError> {
     let old = tables.role;
     require(
@@ -60,6 +64,7 @@ pub(crate) fn force(tables: &mut Tables, generation: u64) -> Result<(), FsError>
     Ok(())
 }
 
+/// Starts a planned promotion of `successor`: this primary asks its mounts to flush.
 pub(crate) fn begin(tables: &mut Tables, successor: CellId) -> Result<(), FsError> {
     let old = tables.role;
     require(old.stage == RoleStage::Steady && old.role.primary == tables.cell && successor != tables.cell)?;
@@ -69,6 +74,7 @@ pub(crate) fn begin(tables: &mut Tables, successor: CellId) -> Result<(), FsErro
     Ok(())
 }
 
+/// Ends the flush. A primary becomes read-only, and a deposed one begins its failback.
 pub(crate) fn freeze(tables: &mut Tables, attempt: u64) -> Result<(), FsError> {
     require(tables.role.flush_attempt() == Some(attempt))?;
     if tables.role.stage == RoleStage::Flushing {
@@ -106,6 +112,7 @@ pub(crate) fn hand_over(tables: &mut Tables, stamp: TimeNs, attempt: u64) -> Res
     Ok(())
 }
 
+/// Records that a primary that has handed over is ready to pull rounds.
 pub(crate) fn settle(tables: &mut Tables, role: Role) -> Result<(), FsError> {
     require(tables.role.role == role && tables.role.awaits_base(tables.cell))?;
     let role = RoleState { is_planned: false, ..tables.role };
@@ -113,8 +120,9 @@ pub(crate) fn settle(tables: &mut Tables, role: Role) -> Result<(), FsError> {
     Ok(())
 }
 
-/// Only a planned predecessor is known to hold this cell's state, and gets a base. Any other cell may lack files, which
-/// a failback must keep. The base precedes the adoption of `lost+found`, so that those files count as changes.
+/// Does a bounded part of a takeover. Only a planned predecessor is known to hold this cell's state, and gets a base.
+/// Any other cell may lack files, which a failback must keep. The base precedes the adoption of `lost+found`, so that
+/// those files count as changes.
 pub(crate) fn take_over(tables: &mut Tables, stamp: TimeNs, subscribers: &[CellId]) -> Result<(), FsError> {
     require(
         tables.role.stage == RoleStage::TakingOver
@@ -131,14 +139,15 @@ pub(crate) fn take_over(tables: &mut Tables, stamp: TimeNs, subscribers: &[CellI
             snapshot::set_base(tables, stamp, &[cell])?;
         }
     }
-    if local::adopt(tables) {
+    let is_all_adopted = local::adopt(tables);
+    if is_all_adopted {
         let role = RoleState { stage: RoleStage::Steady, is_complete: true, ..tables.role };
         tables.cells_mut().put_role(role);
     }
     Ok(())
 }
 
-/// Starts the walk, or starts it again for another successor.
+/// Starts the failback's walk over all names, or starts it again for another successor.
 fn begin_failback(tables: &mut Tables, state: RoleState) {
     let attempt = state.attempt.max(1);
     tables.cells_mut().put_role(RoleState {

@@ -14,7 +14,8 @@ use crate::tables::{AccessPolicy, AccessPolicyMut, Tables};
 pub(crate) const POLICY_SETTINGS: [&str; 2] = ["certificate_lifetime", "principal_connections_max"];
 
 pub(crate) fn set_mode(tables: &mut Tables, mode: TlsMode) {
-    if std::mem::replace(&mut tables.security.mode, mode) != mode {
+    if tables.security.mode != mode {
+        tables.security.mode = mode;
         tables.access_mut().raise_policy_version();
     }
 }
@@ -44,7 +45,8 @@ pub(crate) fn set_key(tables: &mut Tables, key: SharedKey, is_revoked: bool) {
     }
 }
 
-/// Adds the issuing authority, and drops the key of its predecessor.
+/// Adds the issuing authority, and drops the key of its predecessor. `after` must identify that predecessor, or be 0 if
+/// there is none.
 pub(crate) fn add_authority(tables: &mut Tables, authority: &Authority, after: u64) -> Result<(), FsError> {
     let security = &mut tables.security;
     let is_known = security.authorities.iter().any(|known| known.certificate == authority.certificate);

@@ -41,7 +41,8 @@ impl ShareChunks {
             .filter_map(move |step| ChunkIndex::of_offset(first.start() + step * CHUNK_SIZE))
     }
 
-    /// A copy never waits for a writer: the client then copies the bytes, as it does into another class.
+    /// Whether the chunks can be shared. If not, the client copies the bytes itself, as it does if a writer has one of
+    /// the chunks or the classes differ.
     fn is_possible(&self, tables: &Tables, source: &InodeRow, target: &InodeRow) -> bool {
         let is_leased = |inode: InodeId, index: ChunkIndex| {
             tables.chunk_at(inode, index).is_some_and(|(_, row)| row.lease.is_some())
@@ -90,7 +91,8 @@ impl ShareChunks {
         let size = file.size.max(self.end());
         let recount = Recount::begin(tables, (inode, &file), size, self.indexes(self.to.1));
         for (from, to) in self.indexes(self.from.1).zip(self.indexes(self.to.1)) {
-            // This may give the source's chunk to a snapshot, so that is read afterwards.
+            // Removing the target's chunk may give the source's chunk to a snapshot, so the source's row is read
+            // afterwards.
             if let Some((chunk, row)) = tables.chunk_at(inode, to) {
                 tables.kill_chunk(chunk, row);
             }

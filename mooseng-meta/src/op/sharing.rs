@@ -41,6 +41,7 @@ impl SharedChunks<'_> {
     /// Returns a chunk as a position sees it, which may be in a snapshot.
     pub(crate) fn chunk_in(self, chunk: ChunkId, at: ExtentId) -> Option<ChunkRow> {
         let row = self.tables.chunk(chunk)?;
+        // `original` is `None` for a position in a live file, and `Some` for one in a snapshot.
         let holder = match self.tables.rows.trees.original(at.0) {
             None if !row.is_shared() || at.0 == NO_FILE => return Some(row),
             Some(_) if !row.is_shared() => return Some(ChunkRow { inode: at.0, ..row }),
@@ -86,7 +87,8 @@ impl SharedChunks<'_> {
                 || !self.tables.cuts().pins_on(chunk, row).is_empty())
     }
 
-    /// Returns the table of the snapshot for which a chunk counts.
+    /// Returns the table of the snapshot in whose held bytes a chunk counts: the oldest that holds it, unless a file
+    /// does.
     fn paying_table(self, chunk: ChunkId) -> Option<u64> {
         let (first, _) = self.references(chunk, 1).pop()?;
         first.image_table()
@@ -109,7 +111,8 @@ impl SharedChunksMut<'_> {
         if !self.tables.shared_chunks().shares_chunks() || !may_be_needed {
             return;
         }
-        // A chunk that was leased at a cut got its image then, and later grants have passed here.
+        // Only an idle chunk is kept here. A chunk that was leased at a cut got its image then, and every later grant
+        // has called this function first.
         let idle = self.tables.chunk_at(at.0, at.1).filter(|(chunk, row)| {
             row.lease.is_none() && !row.is_uncommitted() && !self.tables.session_table().is_tail(*chunk, row)
         });
@@ -225,6 +228,7 @@ impl SharedChunksMut<'_> {
         }
         let at = holder.at;
         let mergeable = tree::of_extent(tree::MERGEABLE, at);
+        // If the file's row names another chunk, this one lies underneath a patch.
         if self.tables.row(&key::file_chunk(at.0, at.1)).map(Number::chunk) != Some(chunk) {
             return self.tables.rows.put(&mergeable, Bytes::from_static(&[1]));
         }

@@ -20,7 +20,8 @@ const MERGE_BYTES_MAX: usize = 1 << 20;
 /// subscriber has seen.
 const EPOCH_SHIFT: u32 = 32;
 
-/// Takes one snapshot, and opens a round on it for each subscriber.
+/// Takes one snapshot, and opens a round on it for each subscriber. Each comes with the base that it has. The leases of
+/// the `stalled` chunks are suspended; any other lease on committed data prevents the cut.
 pub(crate) fn cut(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -51,6 +52,7 @@ pub(crate) fn cut(
     all.key_limit = key_limit;
     for &(cell, base) in subscribers {
         let subscriber = all.subscribers.entry(cell).or_default();
+        // Without a base that both sides agree on, the round is a full one.
         if subscriber.base != base {
             subscriber.base = None;
         }
@@ -180,6 +182,7 @@ pub(crate) fn merge_rows(tables: &mut Tables, mut rows_left: usize) {
         let all = tables.rows.snapshots();
         let Some(id) = all.in_phase(SnapshotPhase::Released).next() else { return };
         let previous = all.snapshots.range(..id).next_back().map(|(&previous, _)| previous);
+        // Only an older snapshot that is still open reads the values. A base needs only the keys that have changed.
         let keeps_values = all.open().any(|open| open < id);
         let from = key::image(id.raw(), &all.snapshots[&id].merge_from);
         let mut keys = Vec::new();

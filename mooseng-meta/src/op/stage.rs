@@ -47,6 +47,7 @@ pub(crate) fn index_key(tag: &[u8], chunk: ChunkId) -> Vec<u8> {
 
 pub(super) fn parse(key: &[u8], value: &[u8]) -> StagedChunk {
     StagedChunk {
+        // The key is `Fp`, the source (2 bytes), the inode (8) and the index (4). The cast drops the prefix.
         source: CellId::from_raw(key::short_number_at(key, 0) as u16),
         position: (
             InodeId::from_raw(key::number_at(key, 4)),
@@ -56,7 +57,7 @@ pub(super) fn parse(key: &[u8], value: &[u8]) -> StagedChunk {
     }
 }
 
-/// Returns the new chunk, unless the step is invalid.
+/// Stages a new, uncommitted chunk for an extent. Returns it, or `None` if the step is invalid.
 pub(crate) fn allocate(
     tables: &mut Tables,
     source: CellId,
@@ -97,6 +98,7 @@ pub(super) fn put_in_place(tables: &mut Tables, source: CellId, at: Position, ch
     tables.rows.put(&position_key(source, at), Number(chunk.raw()).encode().into());
 }
 
+/// Commits a staged chunk on those of its servers that have `stored` it. Does nothing if none has.
 pub(crate) fn commit(tables: &mut Tables, source: CellId, at: Position, chunk: ChunkId, stored: &[ServerId]) {
     let Some((_, mut row)) =
         tables.imports().staged_at(source, at).filter(|(id, row)| *id == chunk && row.is_uncommitted())
@@ -206,6 +208,7 @@ impl Imports<'_> {
     #[doc(hidden)]
     pub fn bases_for(self, source: CellId, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
         let prefix = [BY_TAG, &wanted.tag.chunk.raw().to_be_bytes()].concat();
+        // A key of the index ends with the local chunk.
         let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, key.len() - size_of::<u64>()));
         let imported = self.tables.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().rev();
         let imported = imported.filter_map(|chunk| Some((chunk, self.tables.chunk(chunk)?)));
@@ -214,7 +217,8 @@ impl Imports<'_> {
 
     /// Returns the chunk that a wanted one will replace.
     pub(super) fn replaced_by(self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
-        // The members of a shared directory number their files independently.
+        // Only a member of a shared directory sends a known vector. Members number their files independently, so the
+        // round has recorded which local file is the base.
         let file = if self.tables.rows.contains(&key::install::known(source)) {
             InodeId::from_raw(self.tables.row::<Number>(&key::install::base(source, wanted.inode))?.0)
         } else {

@@ -22,8 +22,10 @@ pub(super) fn holder(source: CellId, at: Position) -> Holder {
 impl Imports<'_> {
     /// Returns the chunk that a wanted one will replace, if its bytes can be shared.
     fn sharable(self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
-        let (top, row) = (self.tables.shared_chunks().supports_integrity() && source != self.tables.cell)
-            .then(|| self.replaced_by(source, wanted))??;
+        if !self.tables.shared_chunks().supports_integrity() || source == self.tables.cell {
+            return None;
+        }
+        let (top, row) = self.replaced_by(source, wanted)?;
         let is_stable = (row.is_quiet() || self.tables.shared_chunks().is_shared_chunk(top) && !row.differs)
             && !self.tables.session_table().is_tail(top, &row)
             && self.tables.shared_chunks().bases_of(&row).iter().all(|(_, base)| !base.differs);
@@ -75,7 +77,7 @@ impl Imports<'_> {
         changed: &ByteRanges,
         length: u32,
     ) -> Option<PatchBase> {
-        // Equal content still needs a chunk for its tag.
+        // Even equal content needs a chunk of its own to carry its tag, so the patch then gets the first block.
         let first_byte = std::iter::once(0..1).collect();
         let changed = whole_blocks(if changed.is_empty() { &first_byte } else { changed }, length);
         let base = self.tables.shared_chunks().first_visible(*top, row.position(), &changed);
@@ -97,8 +99,9 @@ impl Imports<'_> {
 
 /// Adds a holder to a file's stack, from the chunk `first` down.
 pub(super) fn hold_from(tables: &mut Tables, holder: Holder, top: (ChunkId, ChunkRow), first: ChunkId) {
-    let bases = tables.shared_chunks().bases_of(&top.1);
-    let length = top.1.valid_length;
+    let (_, top_row) = &top;
+    let bases = tables.shared_chunks().bases_of(top_row);
+    let length = top_row.valid_length;
     let held: Vec<_> = std::iter::once(top).chain(bases).skip_while(|(chunk, _)| *chunk != first).collect();
     for (chunk, view) in held.into_iter().rev() {
         let reference = Reference {

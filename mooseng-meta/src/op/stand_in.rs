@@ -82,6 +82,7 @@ impl SharedChunksMut<'_> {
 
     /// Gives up the stand-ins of a session's chunks, because it may write again.
     pub(super) fn drop_stand_ins_of(&mut self, session: SessionId) {
+        // The key of a write lease is the table byte, the session and the chunk.
         let leased = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
         for chunk in self.tables.rows.collect(&key::leases(session), &[], usize::MAX, leased) {
             if let Some(row) = self.tables.chunk(chunk) {

@@ -28,7 +28,8 @@ fn successor_of(patch: ChunkId) -> ChunkId {
 }
 
 impl PendingCopy {
-    /// Whether the new chunk is the successor of the patch. Before format version 21, any chunk may have that id.
+    /// Whether the new chunk is the successor of the patch. Before format version 21, any chunk may have that id. The
+    /// version tells them apart: an ordinary new chunk has version 1, and `begin_merge` gives a higher one.
     pub(crate) fn is_successor(&self, tables: &Tables) -> bool {
         self.chunk == successor_of(self.source.0)
             && tables.chunk(self.chunk).is_some_and(|row| row.granted.raw() > 1)
@@ -99,7 +100,8 @@ pub(crate) fn begin_merge(tables: &mut Tables, at: ExtentId, servers: &[ServerId
         .shared_chunks()
         .last_merge(patch)
         .filter(|version| version.raw() < u32::MAX - 1 && !tables.rows.contains(&key));
-    // No attempt has the version in between, so a restore can commit that one without accepting any leftover.
+    // Each attempt skips a version. No attempt has the one in between, so a restore can commit that without accepting
+    // the copies that an attempt has left.
     let chunk = successor_of(patch);
     let version = last.ok_or(FsError::Stale)?.next();
     let version = tables.timelines().next_version(chunk, version);
@@ -143,11 +145,14 @@ pub(crate) fn follow_merge(
     doubtful_holes::give_up(tables, row.position());
     let row = tables.chunk(patch).unwrap_or(row);
     let key = tree::of_extent(tree::COPIES, row.position());
-    let pending = tables.row::<PendingCopy>(&key).inspect(|_| tables.rows.delete(&key));
-    for other in pending.iter().filter(|pending| pending.chunk != chunk) {
-        tables.chunk_table_mut().kill_detached(other.chunk);
+    if let Some(pending) = tables.row::<PendingCopy>(&key) {
+        tables.rows.delete(&key);
+        if pending.chunk != chunk {
+            tables.chunk_table_mut().kill_detached(pending.chunk);
+        }
     }
     let granted = tables.chunk(chunk).map(|row| row.granted);
+    // The successor has a row, and is counted, only if a merge into it was pending.
     tables.counters.totals.chunks += u64::from(granted.is_none());
     let granted = granted.map_or(committed, |granted| granted.max(committed));
     let layout = Layout::Copies(servers.to_vec());

@@ -26,7 +26,7 @@ pub(super) fn committed(tables: &mut Tables, chunk: ChunkId, row: &ChunkRow, ope
     }
 }
 
-/// Closes a tail whose copies have `length` bytes.
+/// Closes a tail whose copies have `length` bytes. `opened`, the index of the log entry that opened it, identifies it.
 pub(crate) fn recover(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -93,7 +93,9 @@ impl SessionTableMut<'_> {
     }
 
     pub(super) fn take_tail(&mut self, inode: InodeId) -> Option<Tail> {
-        self.tables.tails.remove(&inode).inspect(|_| self.tables.rows.delete(&key::tail(inode)))
+        let tail = self.tables.tails.remove(&inode)?;
+        self.tables.rows.delete(&key::tail(inode));
+        Some(tail)
     }
 
     pub(crate) fn drop_tail(&mut self, chunk: ChunkId, row: &ChunkRow) {

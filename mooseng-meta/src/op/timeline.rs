@@ -10,11 +10,14 @@ use crate::timeline::{ISSUED_MAX, Issued, Mark, Restore, Start, Timeline, clear_
 
 /// More versions than a lost history can have given to a chunk.
 const VERSIONS_SKIPPED: u64 = 1 << 24;
-/// Covers the last heartbeat interval, which no mark shows. Small, because users see inode and session numbers.
+/// The ids that a start skips, in the order of `Issued`: inodes, chunks, sessions, chunkservers, cells, exports, policy
+/// numbers and chunk versions. A witnessed start must cover only the last heartbeat interval, which no mark shows. The
+/// numbers are small, because users see inode and session numbers.
 const SKIPPED_IF_WITNESSED: Issued = [1 << 16, 1 << 24, 1 << 8, 0, 0, 0, 0, 0];
-/// An ordinary power cut may cause this too, so inode numbers must long stay within 32 bits.
+/// The same if too few chunkservers have connected to tell. An ordinary power cut may cause that, so the skip is small
+/// enough for inode numbers to stay within 32 bits for long.
 const SKIPPED_IF_UNWITNESSED: Issued = [1 << 24, 1 << 32, 1 << 16, 1 << 6, 0, 0, 0, 0];
-/// The marks may be old, because their servers were down.
+/// The same after a proven rollback. The marks may be old, because their servers were down.
 const SKIPPED_ON_ROLLBACK: Issued =
     [1 << 32, 1 << 32, 1 << 32, 1 << 12, 1 << 6, 1 << 16, 1 << 16, VERSIONS_SKIPPED];
 /// A skip is limited to about this fraction of the remaining ids, so that a crash loop cannot soon use them up.
@@ -39,6 +42,7 @@ pub(crate) fn begin(
     };
     let own = tables.timelines().issued();
     let mut limits = ISSUED_MAX;
+    // The first counter is that of the inodes, which must stay within the cell's slot.
     limits[0] = tables.cell_state.last_inode_count();
     let index = tables.context.index;
     tables.timelines_mut().end_timeline(index, id);
@@ -72,7 +76,8 @@ pub(crate) fn begin(
 
 /// Lets deletion resume.
 pub(crate) fn confirm(tables: &mut Tables) -> Reply {
-    if std::mem::take(&mut tables.timeline.holds_deletions) {
+    if tables.timeline.holds_deletions {
+        tables.timeline.holds_deletions = false;
         tables.timelines_mut().put_timeline();
     }
     Reply::Done

@@ -129,7 +129,7 @@ fn with_walk(
     work: impl FnOnce(&mut Walk<'_>),
 ) -> Result<Reply, FsError> {
     if tables.role.stage == RoleStage::Frozen {
-        // The switch may be aborted.
+        // A promotion has frozen this cell, but may be aborted. So the job is left as it is.
         return Err(FsError::ReadOnly);
     }
     let Some(mut job) = tables.rows.trees.running_jobs.remove(&token) else { return Ok(Reply::Changed(0)) };

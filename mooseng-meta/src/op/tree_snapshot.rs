@@ -105,13 +105,16 @@ impl Trees<'_> {
         }
     }
 
-    /// Checks all but the leases. Returns the pages of inode numbers that have objects, and the first page for them.
+    /// Makes all checks for a new snapshot except that of the leases. A snapshot shows its objects under inode numbers
+    /// of its own, which are mapped in *pages* of consecutive numbers. Returns the pages that have objects, and the
+    /// first of the free pages to which they will be mapped.
     pub(crate) fn admit_snapshot(self, new: &NewSnapshot) -> Result<(Vec<u64>, u64), FsError> {
         self.check_snapshot_root(new.root)?;
         let trees = &self.tables.rows.trees;
         if trees.named(new.root, &new.name).is_some() {
             return Err(FsError::Exists);
         }
+        // This finds the first page from `page` on that has an inode.
         let page_from = |page: u64| {
             let from = key::inode(InodeId::from_raw(page.checked_mul(1 << PAGE_BITS)?));
             self.tables.rows.collect(b"i", &from, 1, |key, _| key::number_at(key, 1) >> PAGE_BITS).pop()
@@ -205,7 +208,8 @@ pub(super) fn skip_numbers(tables: &mut Tables, random: u64) {
     tables.rows.put(tree::COUNTERS, tables.rows.trees.counters.to_row());
 }
 
-/// Removes the snapshots that a new one makes surplus. So nothing expires while snapshots fail.
+/// Removes the snapshots that a new one makes surplus. Only a new snapshot causes this, so none expires while snapshots
+/// fail.
 fn prune(tables: &mut Tables, stamp: TimeNs, new: &NewSnapshot) {
     let retention = match (new.origin, tables.rows.trees.schedules.get(&new.root).cloned()) {
         (Origin::Backup(keep), _) => Retention([keep, 0, 0, 0, 0]),
@@ -257,6 +261,7 @@ fn mark_listings_changed(tables: &mut Tables, directory: InodeId, has_snapshots:
         let flags = row.flags.with(InodeFlags::SNAPSHOT, has_snapshots);
         tables.put_inode(directory, &InodeRow { flags, ..row });
     }
+    // The `.snapshots` directories of exports, which have `inherits` set, sort last.
     let exports = tables
         .rows
         .trees

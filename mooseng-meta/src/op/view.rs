@@ -151,6 +151,7 @@ impl<'a> View<'a> {
         let is_visible = match row.parent {
             _ if row.nlink == 0 => self.keeps_deleted(inode),
             _ if self.is_root(inode) => true,
+            // The inode records no directory, so its back-references decide.
             parent if parent.raw() == 0 => self.has_visible_link(inode) || self.keeps_deleted(inode),
             parent => self.enters(parent),
         };
@@ -201,7 +202,8 @@ impl<'a> View<'a> {
                 parent => at = parent,
             }
         };
-        // The number of leading directories of the path that can be entered.
+        // This is the number of directories, from the start of `path`, that can be entered. A walk that misses the root
+        // may still have passed the export's part of `lost+found`.
         let inside = if reaches_root || path.is_empty() {
             path.len()
         } else {

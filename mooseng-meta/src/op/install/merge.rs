@@ -55,8 +55,10 @@ pub(super) fn publish(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<
     if run.tables.imports().sources().iter().any(excludes) {
         return Err(FsError::InUse);
     }
+    // A round is invalid without its first record, the source's known vector.
     Remote::of(run.tables, run.source, &run.round).ok_or(FsError::Invalid)?;
-    if super::staging::check_extents(&mut run)? {
+    let is_checked = super::staging::check_extents(&mut run)?;
+    if is_checked {
         run.round = super::enter(run.round, InboundPhase::Installing, Pass::Merge);
     }
     run.tables.imports_mut().put_source(run.source, installed, Some(run.round));
@@ -81,11 +83,13 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
         if run.round.omitted.any() && !is_addition && paths::awaits_rename(run.tables, &remote, key) {
             continue;
         }
-        if let Err(skip) = paths::merge(run.tables, &remote, &leased, key)
+        let outcome = paths::merge(run.tables, &remote, &leased, key);
+        if let Err(skip) = outcome
             && skip != Skip::Omitted
         {
             run.round.has_conflict = true;
             if skip == Skip::NoRecord {
+                // Without an installed cut, the next round is a full one, which has the missing record.
                 installed = None;
             }
         }

@@ -11,7 +11,7 @@ use crate::op::{links, local};
 use crate::snapshot::Record;
 use crate::tables::Tables;
 
-/// Returns the directory, name and target of a staged name.
+/// Returns the directory, name and target of a staged name. A name without a target is one that the source has removed.
 fn parse(tables: &Tables, record: Record) -> Option<(InodeId, FileName, Option<InodeId>)> {
     let Record::Name { parent, name, target } = record else { return None };
     Some((parent.in_cell(tables.cell), name, target.map(|(target, _)| target.in_cell(tables.cell))))
@@ -43,10 +43,10 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
     }
     run.each(b"d", |run, key, value| {
         if let Some((parent, name, dentry)) =
-            links::parse_entry(key, value).filter(|parse_entry| is_due(&parse_entry.2))
+            links::parse_entry(key, value).filter(|(_, _, dentry)| is_due(dentry))
         {
             let staged = run.tables.row(&key::install::name(run.source, parent.count(), &name));
-            let target = staged.and_then(|record| parse(run.tables, record)?.2);
+            let target = staged.and_then(|record| parse(run.tables, record)).and_then(|(_, _, target)| target);
             remove_unless(run, parent, &name, dentry, target);
         }
         Ok(())
@@ -131,7 +131,7 @@ pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
                 .collect(key::install::UNNAMED, from, 1, |key, _| key::install::inode_at(key))
                 .pop()
         };
-        // Emptying a directory may mark objects before the position.
+        // Emptying a directory may leave objects unnamed whose keys precede `resume`, so the search wraps around.
         let Some(inode) = first(&run.round.resume).or_else(|| first(&[])) else { return true };
         if run.budget == 0 {
             return false;
@@ -142,7 +142,8 @@ pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
         if row.is_some_and(|row| row.is_dir()) {
             let entries = links::entries(run.tables, inode, run.budget + 1);
             if !entries.is_empty() {
-                if !local::relink(run.tables, stamp, inode) {
+                let is_relinked = local::relink(run.tables, stamp, inode);
+                if !is_relinked {
                     run.spend(entries.len());
                     for (name, entry) in &entries {
                         links::unlink(run.tables, inode, name, entry.inode);
@@ -154,7 +155,8 @@ pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
         run.tables.rows.delete(&key::install::unnamed(inode));
         if let Some(row) = row {
             run.tables.put_inode(inode, &InodeRow { nlink: 0, ..row });
-            if !super::trash::take(run, stamp, inode) {
+            let is_trashed = super::trash::take(run, stamp, inode);
+            if !is_trashed {
                 run.tables.add_orphan(inode);
             }
         }

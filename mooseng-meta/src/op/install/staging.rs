@@ -162,6 +162,7 @@ pub(crate) fn wanted_extents(
     after: Option<(InodeId, ChunkIndex)>,
     limit: usize,
 ) -> Vec<WantedExtent> {
+    // The appended zero gives the lowest key after that of `after`.
     let from =
         after.map(|(inode, index)| [key::install::want(source, inode.count(), index), vec![0]].concat());
     let read = |key: &[u8], value: &[u8]| decode::<Want>(key, value).0;

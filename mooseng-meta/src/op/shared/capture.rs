@@ -139,7 +139,9 @@ fn record_names(tables: &mut Tables, names: &[ChangedName]) {
                 target.inode,
                 None,
             );
-            has_scheduled |= tables.path_table().moves_in_steps() && moves::schedule(tables, target.inode);
+            if tables.path_table().moves_in_steps() {
+                has_scheduled |= moves::schedule(tables, target.inode);
+            }
         }
     }
     for Descendant { parent, inode, name, conflict_name } in moved {
@@ -156,8 +158,9 @@ fn record_names(tables: &mut Tables, names: &[ChangedName]) {
     }
 }
 
-/// Gives a new dot to the best file that is left at a path. A user who removes one version of a conflict relies on it,
-/// and another region may be removing it for the same reason.
+/// Gives a new dot to the highest-ranking file that is left at a path. A user who removes one version of a conflict
+/// relies on the other to stay, while a user in another region may be removing that other one. With a new dot, it
+/// survives that removal.
 fn renew_survivor(tables: &mut Tables, key: &PathKey) {
     let path = tables.path_table().path_row(key);
     if let Some(file) = path.entry.versions().iter().find_map(|version| path.placed(version.dot)) {

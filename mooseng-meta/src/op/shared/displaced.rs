@@ -126,6 +126,7 @@ fn find_or_make(
     if let Some(directory) = path.directory.filter(|directory| Some(*directory) == named) {
         return Ok(directory);
     }
+    // This fails before a file is renamed if no inode number is left for the directory.
     tables.cells().own_inode(tables.counters.next_inode)?;
     if let Some(file) = path.files.iter_mut().find(|file| Some(file.inode) == named) {
         let visible = path.entry.visible(&key.name, true).files;

@@ -42,7 +42,8 @@ impl Walk<'_> {
         can_link.then_some(copy)
     }
 
-    /// A restore is checked as a whole before it starts, because it needs more on the way than at the end.
+    /// Checks that the quotas have room for a copy of this object. A restore passes, because it needs more on the way
+    /// than at the end: it is checked as a whole before it starts.
     fn check_quotas(&mut self, directory: InodeId, row: &InodeRow) -> Result<(), Halt> {
         if self.tables.quotas.limits.is_empty() || self.is_restore() {
             return Ok(());
@@ -199,7 +200,8 @@ impl Walk<'_> {
         Ok(copy.inode)
     }
 
-    /// The file is immutable until it is complete, because its owner could otherwise write to it.
+    /// Creates a file that gets its chunks over several steps. It is immutable until it is complete, because its owner
+    /// could otherwise write to it.
     fn stage_file(&mut self, directory: InodeId, wanted: &Original) -> Result<Frame, Halt> {
         let copy = self.create_staged(directory, wanted)?;
         let row = self.tables.need(copy)?;
@@ -221,7 +223,8 @@ impl Walk<'_> {
             return Err(FsError::Stale.into());
         }
         let mut chunks = self.tables.chunks_from(frame.source, next, CHUNKS_MAX + 1);
-        let following = chunks.drain(chunks.len().min(CHUNKS_MAX)..).next();
+        let following = chunks.get(CHUNKS_MAX).copied();
+        chunks.truncate(CHUNKS_MAX);
         self.check_idle(frame.source, &chunks)?;
         self.share(frame.source, frame.target, &chunks)?;
         match following {

@@ -62,7 +62,7 @@ impl Original {
         Ok(Self { inode, row, xattrs, acls: AclKind::ALL.map(acl) })
     }
 
-    /// Returns the rows of its extended attributes, with one more for each 4 KiB.
+    /// Returns the cost of writing its extended attributes: one for each, and one more for each 4 KiB.
     pub(super) fn weight(&self) -> usize {
         self.xattrs.values().map(|value| 1 + (value.len() >> 12)).sum()
     }
@@ -81,6 +81,7 @@ impl Original {
         let row = &mut self.row;
         row.flags = row.flags.with(InodeFlags::RESTRICTIONS, false);
         self.xattrs.remove(mark::name(row.kind).as_bytes());
+        // With a umask, the clone gets the attributes of a newly created object.
         if let Some(umask) = style.umask {
             let is_link = row.kind == mooseng_types::FileKind::Symlink;
             row.mode &= 0o777 & if is_link { u16::MAX } else { !umask };

@@ -146,7 +146,8 @@ impl Walk<'_> {
                 self.skip_entry(error);
             }
         } else if self.job.left == 0 {
-            // Otherwise an entry that has stayed is the cause.
+            // If the job has already had to leave an object, that explains why the directory is not empty, and it is
+            // not reported again.
             self.skip_entry(FsError::NotEmpty);
         }
     }

@@ -1,4 +1,7 @@
-//! The passes of a restore. They enter only the directories that may have changed, and pass over the flags of objects.
+//! The passes of a restore. They enter only the directories that may have changed, and ignore flags such as immutable.
+//!
+//! An object has another inode number in each snapshot, called `shown` here; its live number is the `original`. The
+//! *safety snapshot* has the tree as it was before the restore, so that the restore can be undone.
 
 use std::collections::BTreeMap;
 
@@ -69,8 +72,9 @@ impl Walk<'_> {
             .filter(|shown| self.tables.inode(*shown).is_some())
     }
 
-    /// Whether the safety snapshot has an entry, which may then be removed. Only the entry proves that: the object may have been
-    /// moved in. For the same reason, no pass enters a directory that was.
+    /// Whether the safety snapshot has an entry, which may then be removed. That it has the object proves nothing,
+    /// because the object may have been moved into the tree since. For the same reason, no pass enters a directory that
+    /// was moved in.
     pub(super) fn is_kept_safe(&self, place: Place<'_>, inode: InodeId) -> bool {
         let kept = self.in_safety(place.dir).and_then(|directory| self.tables.dentry(directory, place.name));
         kept.is_some_and(|dentry| Some(dentry.inode) == self.in_safety(inode))
@@ -120,6 +124,7 @@ impl Walk<'_> {
             if wanted.is_none_or(|dentry| dentry.inode != shown) {
                 self.put_object_state(entry.inode, &ObjectState::Name(entry.name.clone()));
             }
+            // Only a directory that `find_changes` has noted needs a visit.
             return Ok(self.object_state(shown).map(|_| enter(shown)));
         }
         let predecessor = match wanted {
@@ -145,9 +150,11 @@ impl Walk<'_> {
             return self.restore_directory(place, entry.inode, present);
         }
         let usable = self.usable_for(entry.inode, present)?;
-        if usable.is_some() && usable == present.map(|dentry| dentry.inode)
-            || !self.free_name(place, present)?
-        {
+        let is_in_place = usable.is_some() && usable == present.map(|dentry| dentry.inode);
+        if is_in_place {
+            return Ok(None);
+        }
+        if !self.free_name(place, present)? {
             return Ok(None);
         }
         let Some(usable) = usable else {
@@ -166,6 +173,7 @@ impl Walk<'_> {
         }
         let (number, original) = self.original(shown)?;
         let is_here = present.is_some_and(|dentry| dentry.inode == original);
+        // An inode without an image has not changed since the snapshot.
         if is_here && self.tables.rows.head(&key::inode(original)).as_of(number).is_none() {
             return Ok(Some(original));
         }

@@ -39,8 +39,10 @@ pub(super) fn next(tables: &Tables, remote: &Remote, round: &InboundRound, mut b
             budget = budget.saturating_sub(ROWS_PER_PATH).saturating_sub(extents);
             paths.extend(path);
         }
+        // The queue is done, so the next pass starts at its beginning.
         from = &[];
     }
+    // A full round also merges the local paths for which the source has sent no entry.
     if remote.is_full {
         for row in tables.rows.collect(map::PATHS, from, budget + 1, copy) {
             if budget == 0 {
@@ -55,6 +57,7 @@ pub(super) fn next(tables: &Tables, remote: &Remote, round: &InboundRound, mut b
     Batch { paths, next: None }
 }
 
+/// Estimates the number of extents of a path's staged objects from their sizes.
 fn extents_at_most(tables: &Tables, remote: &Remote, key: &PathKey) -> usize {
     let objects = remote.entry(tables, key).into_iter().flat_map(|record| record.objects);
     let heads =
@@ -93,9 +96,10 @@ pub(crate) fn touched_by_next(tables: &Tables, source: CellId, budget: usize) ->
             inodes.insert(inode);
             pending.extend(tables.path_table().path_of(inode));
         }
-        let Some(parent) = parents.insert(key.parent).then(|| remote.parent(tables, &key)).flatten() else {
+        if !parents.insert(key.parent) {
             continue;
-        };
+        }
+        let Some(parent) = remote.parent(tables, &key) else { continue };
         let row = tables.path_table().path_row(&parent);
         inodes.extend(row.directory);
         // The step may create the directory, or remove it with its last entry.

@@ -25,6 +25,7 @@ pub(super) struct Content {
 impl Content {
     pub(super) fn staged(tables: &Tables, source: CellId, object: ObjectId) -> Option<Self> {
         let count = object.count();
+        // An object's own record has the number 0, and the records of its extents have higher ones.
         let Record::Object(record) = tables.row(&key::install::object_record(source, count, 0))? else {
             return None;
         };

@@ -95,6 +95,7 @@ fn plan(
     first: &PathKey,
 ) -> Result<BTreeMap<PathKey, Planned>, Skip> {
     let mut group = BTreeMap::new();
+    // Each path is queued with whether it is needed as a directory above another one.
     let mut pending = vec![(first.clone(), false)];
     let mut new_inodes = 0;
     while let Some((key, is_ancestor)) = pending.pop() {
@@ -136,20 +137,24 @@ fn plan(
             }
             added.push((version.dot, holder));
         }
+        // The path may also need an inode for its directory.
         new_inodes += added.len() as u64 + 1;
         group.insert(key, Planned { row, merged, added });
     }
+    // This only checks that enough inode numbers are left.
     if new_inodes > 0 {
         tables.cells().own_inode(tables.counters.next_inode + new_inodes).map_err(|_| Skip::NoData)?;
     }
     let mut taken = BTreeSet::new();
     let holders = group.values().flat_map(|planned| &planned.added);
+    // The flag keeps the local inode numbers apart from the source's object numbers.
     let mut holders = holders.map(|(_, holder)| match holder {
         Holder::Reused(inode) => (true, inode.raw()),
         Holder::New(content) => (false, content.record.object.count()),
     });
     // A source that names one object twice is damaged.
-    if holders.all(|holder| taken.insert(holder)) { Ok(group) } else { Err(Skip::NoRecord) }
+    let are_distinct = holders.all(|holder| taken.insert(holder));
+    if are_distinct { Ok(group) } else { Err(Skip::NoRecord) }
 }
 
 /// Returns a path's row and its merged entry. A version with a write lease survives, as a concurrent edit.
@@ -232,9 +237,9 @@ fn store(tables: &mut Tables, remote: &Remote, key: &PathKey, Planned { mut row,
         row.files.push(PlacedVersion { dot, inode, conflict_name: None });
     }
     for file in &row.files {
-        merged
-            .version(file.dot)
-            .inspect(|version| apply_attributes(tables, file.inode, &merged.attributes(version)));
+        if let Some(version) = merged.version(file.dot) {
+            apply_attributes(tables, file.inode, &merged.attributes(version));
+        }
     }
     let changed = merged.directory_attributes().filter(|new| Some(*new) != row.entry.directory_attributes());
     if let Some((directory, attributes)) = row.directory.zip(changed) {

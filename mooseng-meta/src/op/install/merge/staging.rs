@@ -80,7 +80,9 @@ pub(in crate::op::install) fn store(
     };
     let end = rest.iter().try_fold(Current::of(round), Current::after).ok_or(FsError::Invalid)?;
 
-    known.inspect(|known| tables.rows.put(&keys::known(source), known.encode().into()));
+    if let Some(known) = known {
+        tables.rows.put(&keys::known(source), known.encode().into());
+    }
     let Some(remote) = Remote::of(tables, source, round) else { return Ok(()) };
     let mut current = Current::of(round).count;
     for (number, record) in (first..).zip(records) {
@@ -93,7 +95,8 @@ pub(in crate::op::install) fn store(
             }
             _ => {
                 if count != current {
-                    end_object(tables, source, std::mem::replace(&mut current, count));
+                    end_object(tables, source, current);
+                    current = count;
                 }
                 if tables.rows.contains(&keys::needed(source, count)) {
                     tables.rows.put(
@@ -126,7 +129,8 @@ fn note_entry(tables: &mut Tables, remote: &Remote, EntryRecord { key, entry, ob
     if entry.directory_attributes().is_some() && !shared::is_root(key) {
         tables.rows.put(&keys::directory(source, key.path_hash()), key.encode_row().into());
     }
-    // A new version most resembles the one that it supersedes.
+    // A new version most resembles the one that it supersedes. `false` sorts first, so this prefers a file that the
+    // merge drops.
     let base = row.files.iter().min_by_key(|file| merged.version(file.dot).is_some());
     let base = if tables.format_version >= FormatVersion::RESILIENCE { base } else { None };
     for (_, object) in objects.iter().filter(|(dot, _)| is_new(*dot)) {

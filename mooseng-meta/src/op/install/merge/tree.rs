@@ -30,7 +30,7 @@ pub(crate) fn materialize(tables: &mut Tables, key: &PathKey) {
     }
     arrange(tables, key, false);
     if has_version {
-        // It keeps the directories above it.
+        // A path with a version needs the directories above it, so none of them is removed.
         return;
     }
     let mut at = key.clone();
@@ -68,7 +68,8 @@ fn is_directory(tables: &Tables, row: &PathRow) -> bool {
         || row.directory.and_then(|directory| tables.inode(directory)).is_some_and(|row| row.size > 0)
 }
 
-/// Changes the names of one path, within one log entry, so that a replaced file is never absent.
+/// Changes the names of one path, within one log entry, so that a replaced file is never absent. With `gets_child`, the
+/// path becomes a directory although nothing is below it yet.
 fn arrange(tables: &mut Tables, key: &PathKey, gets_child: bool) {
     let Some(parent) = tables.path_table().directory_at(key.parent) else { return };
     let mut row = tables.path_table().path_row(key);
@@ -97,7 +98,7 @@ fn arrange(tables: &mut Tables, key: &PathKey, gets_child: bool) {
         _ => {}
     }
     for (at, name) in moves {
-        // Only a damaged source sends one tag for two paths.
+        // The name is normally free. It is taken only if a damaged source has sent one conflict tag for two paths.
         let name = local::free_name(tables, parent, &name);
         let file = &mut row.files[at];
         links::link(tables, parent, &name, file.inode);
