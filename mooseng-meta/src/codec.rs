@@ -137,6 +137,7 @@ impl<'a> Reader<'a> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.u8()?;
+            // The tenth byte has room for only one bit of a `u64`.
             if (shift == 63 && byte > 1) || (shift > 0 && byte == 0) {
                 return Err(CodecError::Value("number"));
             }

@@ -41,9 +41,11 @@ impl InheritedRow {
     /// Rejects a row of another table, or a value that would stop the process when it is read.
     pub(crate) fn parse(key: &[u8], value: Option<&[u8]>) -> Result<Self, CodecError> {
         let is_valid = match key {
+            // Table `v` has the chunkservers.
             [b'v', _, _, _, _] => {
                 value.map(ServerRow::decode).transpose()?.is_none_or(|row| key::server(row.server) == key)
             }
+            // Table `y` has the storage classes. Class 0 is the default one, which cannot be deleted.
             [b'y', 0, 0] if value.is_none() => false,
             [b'y', _, _] => value.map(StorageClass::decode).transpose().map(|_| true)?,
             _ if key == key::VALUES => value.map(NamedValues::decode).transpose().map(|_| true)?,

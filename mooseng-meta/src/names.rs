@@ -68,6 +68,7 @@ fn entries_of(state: &MetaState, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<En
     let mut found: BTreeMap<InodeId, Vec<Entry>> = inodes.iter().filter_map(trashed).collect();
     let recorded = |inode: &InodeId| state.tables.rows.directories_of(*inode, NAMES_MAX);
     let parents: BTreeSet<InodeId> = remaining.keys().flat_map(recorded).collect();
+    // The recorded directories are scanned first. The final `None` stands for a scan of all others.
     for parent in parents.iter().copied().map(Some).chain([None]) {
         if remaining.is_empty() {
             break;
@@ -98,6 +99,7 @@ pub(crate) fn directories_above(
     state: &MetaState,
     directories: impl Iterator<Item = InodeId>,
 ) -> BTreeMap<InodeId, Entry> {
+    // The first loop collects the directories whose names are needed, by parent. The second scans each parent once.
     let mut in_parent: BTreeMap<InodeId, BTreeSet<InodeId>> = BTreeMap::new();
     let mut found = BTreeMap::new();
     for mut directory in directories {
@@ -120,8 +122,13 @@ pub(crate) fn directories_above(
                     found.insert(directory, (row.parent, mooseng_types::snapshot::DIRECTORY.into()));
                     row.parent
                 }
-                None if in_parent.entry(row.parent).or_default().insert(directory) => row.parent,
-                None => break,
+                None => {
+                    let is_first_visit = in_parent.entry(row.parent).or_default().insert(directory);
+                    if !is_first_visit {
+                        break;
+                    }
+                    row.parent
+                }
             };
             directory = parent;
         }
@@ -138,6 +145,7 @@ pub(crate) fn directories_above(
     found
 }
 
+/// Returns the name in the key of a directory entry, which follows the table byte, the parent and the cookie.
 fn name_in(key: &[u8]) -> Vec<u8> {
     key.get(17..).unwrap_or_default().to_vec()
 }
@@ -158,6 +166,7 @@ pub(crate) fn path(above: &BTreeMap<InodeId, Entry>, root: InodeId, entry: &Entr
         names.push(name);
         directory = *parent;
     }
+    // The empty name gives the path its leading slash.
     names.push(b"");
     names.reverse();
     names.join(&b'/')

@@ -95,6 +95,8 @@ impl Stack {
         if self.has_too_many_ranges() {
             return self.patches.len();
         }
+        // `best` is the highest ratio of the bytes above a patch to its own, with the number of patches down to that
+        // one. Among equal ratios the deeper patch wins.
         let mut above = 0;
         let mut best = (0, 1);
         for (count, ranges) in (1..).zip(&self.patches) {

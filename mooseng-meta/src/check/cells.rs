@@ -22,9 +22,10 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     for junction in map.junctions.values() {
         check_junction(findings, junction);
     }
-    // A member that leaves a shared directory is sealed with its files.
-    let is_sealed = findings.state.cells().cell_state().is_sealed && findings.state.members().is_none();
-    findings.require(!is_sealed || findings.inodes.count() <= 1, || {
+    // A sealed cell must have only its root. The exception is a member that has left a shared directory, which is
+    // sealed with its files.
+    let must_be_empty = findings.state.cells().cell_state().is_sealed && findings.state.members().is_none();
+    findings.require(!must_be_empty || findings.inodes.count() <= 1, || {
         "the cell is sealed but not empty".to_owned()
     });
 }
@@ -44,6 +45,7 @@ fn check_junction(findings: &mut Findings<'_>, junction: &Junction) {
     });
     findings
         .require(leads_there, || format!("the path of junction {id} does not lead to {}", junction.inode));
+    // Once clients can enter a junction, its directory stores the junction's id in `rdev`.
     let rdev = if tables.cell_map.is_linked(junction.id) { id.into() } else { 0 };
     let is_intact =
         tables.inode(junction.inode).is_some_and(|row| row.is_dir() && row.size == 0 && row.rdev == rdev);

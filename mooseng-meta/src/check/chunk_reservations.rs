@@ -23,11 +23,13 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     each(state, key::CHUNK_RESERVATIONS, |key, value| {
         let first = ChunkId::from_raw(key::number_at(key, key::CHUNK_RESERVATIONS.len()));
         let row: ChunkReservation = decode(key, value);
+        let (_, position) = position_of(first);
         let is_valid = state.format_version() >= FormatVersion::PACKED
-            && position_of(first).1 == 0
+            && position == 0
             && !row.servers.is_empty();
         findings.require(is_valid, || format!("the reservation at {first} is invalid"));
-        findings.require(listed.remove(&(row.session, first)), || {
+        let was_listed = listed.remove(&(row.session, first));
+        findings.require(was_listed, || {
             format!("the reservation at {first} is not listed with {}", row.session)
         });
         for (_, chunk) in row.open_ids(first) {

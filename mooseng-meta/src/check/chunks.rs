@@ -19,10 +19,13 @@ use crate::state::MetaState;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
+    // The key of a write lease is the table byte, the session and the chunk.
     let leases = state.tables.rows.collect(b"l", &[], usize::MAX, |key, _| {
         (SessionId::from_raw(key::number_at(key, 1)), ChunkId::from_raw(key::number_at(key, 9)))
     });
     let leases: BTreeSet<(SessionId, ChunkId)> = leases.into_iter().collect();
+    // The chunk rows add what they state to both balances. The files' rows then subtract from `places`, and the
+    // server-to-chunk index from `index`.
     let [mut places, mut index] = [(); 2].map(|()| Balance::new(state.totals().chunks));
     let mut live = IdSet::default();
     let mut detached = IdSet::default();
@@ -48,6 +51,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     });
     check_places(findings, places, &shared);
     check_replica_index(findings, index);
+    // A detached chunk is in no file, so a round, a pin or a pending copy must own it.
     let mut owned = super::staged::check(findings, &live);
     super::pins::check(findings, &live, &mut owned);
     super::trees::check(findings, &shared, &mut owned);
@@ -89,6 +93,7 @@ fn check_ids(findings: &mut Findings<'_>, live: &IdSet) {
 fn check_places(findings: &mut Findings<'_>, mut places: Balance, shared: &IdSet) {
     let state = findings.state;
     let tables = &findings.state.tables;
+    // The key of a file's chunk is the table byte, the inode and the chunk index.
     let parse = |key: &[u8], value: &[u8]| {
         (
             inode_of(key),
@@ -245,7 +250,7 @@ fn check_row(
         let known = findings.state.session_table().session_exists(session);
         findings.require(known, || format!("{session} holds {chunk} and does not exist"));
     }
-    let double =
+    let is_stored_twice =
         row.index.raw() == 0 && row.committed.raw() > 0 && findings.inlined.contains(row.inode.raw());
-    findings.require(!double, || format!("{} has its first bytes both inline and in {chunk}", row.inode));
+    findings.require(!is_stored_twice, || format!("{} has its first bytes both inline and in {chunk}", row.inode));
 }

@@ -7,9 +7,11 @@ use super::{Findings, each, inode_of};
 use crate::inode::InodeRow;
 use crate::key;
 
-/// The rows that the objects seen so far have not claimed.
+/// What the rows show, to be compared with each object.
 pub(super) struct Contents {
+    /// The objects that have rows of extended attributes.
     with_xattrs: IdSet,
+    /// The number of link targets whose symbolic links have not been seen yet.
     targets: u64,
     do_targets_match: bool,
 }
@@ -51,6 +53,7 @@ impl Contents {
         let mut existing = 0;
         let recorded = u64::from(row.xattr_names);
         if self.with_xattrs.contains(inode.raw()) {
+            // A key has 9 bytes before the name, and a name counts with its terminating NUL byte.
             each(state, &key::xattrs(inode), |key, _| existing += key.len() as u64 - 8);
         }
         findings.require(existing == recorded, || {

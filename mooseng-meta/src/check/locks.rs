@@ -29,6 +29,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         findings.require(conflict.is_none(), || format!("{inode} has conflicting locks: {conflict:?}"));
     }
     for (&(session, inode), &count) in &locks.lock_counts {
+        // A count of 0 stands for the delegation, which excludes the locks of all sessions.
         let is_consistent = locks.delegate(inode) == (count == 0).then_some(session);
         findings.require(is_consistent, || format!("{inode} is delegated, but {session} also holds it"));
     }

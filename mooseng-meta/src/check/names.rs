@@ -11,7 +11,8 @@ use crate::codec::v1::row::decode;
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
 
-/// The facts that a directory has an entry, and a subdirectory. A name's fact starts with the kind of its object.
+/// The facts, for a `Balance`, that a directory has an entry, and that it has a subdirectory. The fact that an object
+/// has a name is `[kind, parent]`, which cannot collide with these.
 const ENTRY: [u64; 2] = [u64::MAX, 0];
 const SUBDIRECTORY: [u64; 2] = [u64::MAX, 1];
 
@@ -51,7 +52,8 @@ pub(super) struct Names {
     parentless: IdSet,
     /// The objects that record a parent, but have several names.
     misplaced: IdSet,
-    /// The links of the suspects that have any.
+    /// The links that the entries show for the *suspects*: the objects for which the balance may be off, and the
+    /// misplaced ones.
     found: BTreeMap<InodeId, Links>,
     /// The directories that lead to the root, or are reported.
     reached: IdSet,
@@ -88,12 +90,15 @@ impl Names {
 
     pub(super) fn check_entries(&mut self, findings: &mut Findings<'_>) {
         let state = findings.state;
+        // The entries of a directory are adjacent, so this caches the last directory and whether it is live.
         let mut directory = None;
         each(state, b"d", |key, value| {
+            // The key is the table byte, the parent, the cookie and the name.
             let parent = key::number_at(key, 1);
             let dentry = decode::<Dentry>(key, value);
             let name = FileName::parse(key::dentry_name(key));
-            let placed = name.is_ok_and(|name| key::cookie(&name) == key::number_at(key, 9));
+            let stored_cookie = key::number_at(key, 9);
+            let placed = name.is_ok_and(|name| key::cookie(&name) == stored_cookie);
             findings.require(placed, || format!("{} is stored under the wrong cookie", describe(key)));
             directory.take_if(|(id, _)| *id != parent);
             let (_, live) = *directory.get_or_insert_with(|| {
@@ -163,6 +168,8 @@ impl Names {
         let tables = &findings.state.tables;
         let mut way = IdSet::default();
         let mut at = dir;
+        // The walk ends at a directory that was checked before, or at one that it has already passed. A missing
+        // directory counts as its own parent.
         while !self.reached.contains(at.raw()) && way.insert(at.raw()) {
             at = if at == dir { parent } else { tables.inode(at).map_or(at, |row| row.parent) };
         }

@@ -21,6 +21,8 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet
         let snapshot = key::number(key);
         let at = key::extent(key);
         let total = bytes.entry(snapshot).or_default();
+        // `is_in_place` tells whether the chunk is where its kind of pin needs it: shared, detached, or idle in its
+        // file.
         let (extent, is_in_place) = match decode(key, value) {
             Pin::Preserved(extent) if state.tables.shared_chunks().is_shared_chunk(extent.chunk) => {
                 *total += u64::from(extent.valid_length);

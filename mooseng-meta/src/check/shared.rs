@@ -137,6 +137,8 @@ fn check_names(findings: &mut Findings<'_>, mut bound: IdSet) {
                     .as_bytes()
                     == name
         };
+        // Each inode leaves `bound` with its first name. A second name is thus reported here, and an inode without any
+        // at the end.
         let is_mapped = bound.remove(inode.raw())
             && (!is_moving || tables.path_table().path_of(inode).is_some_and(is_current));
         let waits = is_moving

@@ -20,8 +20,9 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let first_open = all.open().next();
     let mut changes = BTreeMap::<SnapshotId, u64>::new();
     each(state, key::IMAGES, |image_key, value| {
-        let id = SnapshotId::from_raw(key::number_at(image_key, 2));
+        let id = SnapshotId::from_raw(key::number_at(image_key, key::IMAGES.len()));
         let key = key::imaged(image_key);
+        // The merge of a released snapshot has already removed its images before `merge_from`.
         let is_reachable = all.snapshots.get(&id).is_some_and(|snapshot| *snapshot.merge_from <= *key);
         let is_usable = match Image::decode(value) {
             Ok(Image::KeyOnly) => first_open.is_none_or(|open| id < open),

@@ -15,6 +15,7 @@ const PAGE: usize = 4096;
 pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
     let state = findings.state;
     let mut imported = IdSet::default();
+    // The check asks only whether the two tables agree as a whole, so all facts have the subject 0.
     let mut index = Balance::new(0);
     let fact = |key: &[u8]| [xxhash_rust::xxh3::xxh3_64(key), 0];
     each(state, IMPORTED, |key, tag| {
@@ -34,6 +35,7 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
     let mut from = None;
     loop {
         let mut page = state.imports().staged_chunks(from.as_ref(), PAGE + 1);
+        // The one chunk too many is the start of the next page.
         from = if page.len() > PAGE { page.pop() } else { None };
         for chunk in page
             .into_iter()
@@ -44,7 +46,8 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
             findings.require(imported.contains(chunk.raw()) && is_detached(), || {
                 format!("{chunk} is staged, but is not a detached chunk with a tag")
             });
-            findings.require(staged.insert(chunk.raw()), || format!("{chunk} is staged twice"));
+            let is_first = staged.insert(chunk.raw());
+            findings.require(is_first, || format!("{chunk} is staged twice"));
         }
         if from.is_none() {
             return staged;

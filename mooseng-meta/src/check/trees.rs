@@ -19,9 +19,9 @@ pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdS
         let chunk = ChunkId::from_raw(tree::number(key));
         let holder = Holder::in_key(key);
         referenced.insert(chunk.raw());
-        let has = top_of(&state.tables, holder)
+        let is_in_stack = top_of(&state.tables, holder)
             .is_some_and(|top| state.tables.shared_chunks().stack_ids(top).contains(&chunk));
-        findings.require(has && shared.contains(chunk.raw()), || {
+        findings.require(is_in_stack && shared.contains(chunk.raw()), || {
             format!("{chunk} has a stray reference from {holder:?}")
         });
     });
@@ -60,6 +60,7 @@ fn check_stand_in(findings: &mut Findings<'_>, at: ExtentId, chunk: ChunkId) {
 /// Returns the chunk that a holder's own row names.
 fn top_of(tables: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
     let key = key::file_chunk(at.0, at.1);
+    // The order of the arms matters, because `STAGED` > `STAND_IN` > `PIN`. Any other value is a snapshot's table.
     match table {
         Holder::LIVE_FILE => tables.row(&key).map(Number::chunk),
         Holder::STAGED.. => {

@@ -23,6 +23,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     check_quotas(findings);
     each_term(state, |account, usage, sign| {
         let (kind, id) = account.raw();
+        // Each measure needs its own number. The plain counts have 0, 1 and so on, and a class has the complement of
+        // its id.
         let classes = usage.by_class.iter().map(|(class, bytes)| (!u64::from(class.raw()), *bytes));
         for (measure, total) in (0..).zip(usage.counts()).chain(classes).filter(|(_, total)| *total != 0) {
             balance.add(id, [kind.into(), measure], (total * sign) as u64);
@@ -33,7 +35,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
     let mut errors = BTreeMap::<Account, Usage>::new();
     each_term(state, |account, usage, sign| {
-        if balance.is_suspect(account.raw().1) {
+        let (_, id) = account.raw();
+        if balance.is_suspect(id) {
             errors.entry(account).or_default().add(usage, sign);
         }
     });
@@ -71,6 +74,7 @@ fn check_back_references(findings: &mut Findings<'_>) {
     each(state, b"i", |key, value| {
         let inode = inode_of(key);
         let row = decode::<InodeRow>(key, value);
+        // An object that records no parent needs one back-reference for each of its names.
         if row.parent.raw() == 0 {
             let found = state.tables.rows.collect(&rows::links(inode), &[], usize::MAX, |_, _| ()).len();
             findings.require(found == row.nlink as usize, || {

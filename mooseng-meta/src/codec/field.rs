@@ -36,6 +36,7 @@ impl Writer {
         self.bytes(name.as_bytes());
     }
 
+    /// Writes 0 for `None`, or else the uid plus 1.
     pub(crate) fn user(&mut self, user: Option<u32>) {
         self.var(user.map_or(0, |uid| u64::from(uid) + 1));
     }

@@ -36,7 +36,8 @@ impl View<'_> {
                 unchanged(self.check_writable())
             }
             Command::Cluster(ClusterCommand::Quota(command)) => unchanged(command.admit(self)),
-            // A session that may not write still returns its reservations.
+            // The command both returns old reservations and makes a new one. A session that may not write can still do
+            // the former, so its command is replaced by one that reserves no ids.
             Command::Cluster(ClusterCommand::ReserveChunks(command)) => {
                 let returning = || ReserveChunks { count: 0, ..ReserveChunks::clone(command) };
                 Ok(Admission::replacing(self.check_writable().is_err().then(returning)))
@@ -71,7 +72,8 @@ impl View<'_> {
         }
     }
 
-    /// Checks a change that brings its own time. An empty `SetAttr` needs no permission, but would set the ctime to it.
+    /// Checks a change that brings its own time. An empty `SetAttr` needs no permission, but would set the ctime to
+    /// that time. It is therefore checked as if it also set the mtime.
     fn check_own_time(&self, change: &Command) -> Result<(), FsError> {
         let Command::Attr(AttrCommand::SetAttr { inode, change, .. }) = change else { return Ok(()) };
         let touching = SetAttr { mtime: change.mtime.or(Some(SetTime::Now)), ..*change };

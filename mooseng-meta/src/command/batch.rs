@@ -109,7 +109,7 @@ impl CommandBatch {
         if !(1..=Self::LEN_MAX).contains(&count) {
             return Err(CodecError::Value("batch"));
         }
-        // Nested batches are rejected to prevent unbounded recursion.
+        // `decode_one` rejects a nested batch, which prevents unbounded recursion.
         let changes = (0..count).map(|_| Command::decode_one(r)).collect::<Result<_, _>>()?;
         Self::new(changes).map(Some).map_err(|_| CodecError::Value("batch"))
     }

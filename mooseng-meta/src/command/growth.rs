@@ -20,7 +20,7 @@ impl Command {
         let outer = tables.context.is_write_back;
         tables.context.is_write_back |= self.is_write_back();
         if !tables.context.is_write_back {
-            // The earlier changes of a batch count.
+            // The totals are brought up to date first, so that the earlier changes of a batch count against the quotas.
             usage::settle(tables);
         }
         let result = self.check_quotas(tables).and_then(|()| self.dispatch(tables, stamp));
@@ -104,7 +104,8 @@ fn check_name(tables: &Tables, command: &NameCommand) -> Result<(), FsError> {
     }
 }
 
-/// The alias of `lost+found` has no inode, so a rescue always passes.
+/// Checks a new object in `parent`. A client rescues objects into `InodeId::LOST_AND_FOUND`, an alias without an inode,
+/// so such a create always passes.
 fn check_create(tables: &Tables, parent: InodeId, uid: u32, gid: u32) -> Result<(), FsError> {
     let Some(directory) = tables.inode(parent) else { return Ok(()) };
     let gid = if directory.mode & SET_GID == 0 { gid } else { directory.gid };
@@ -126,7 +127,8 @@ fn check_first_name(tables: &Tables, inode: InodeId, parent: InodeId) -> Result<
     )
 }
 
-/// Clients have spent the credit of an object's present quotas on its dirty data, so it must stay under those.
+/// Refuses a rename or link that would put an object under other directory quotas. Clients have spent the credit of its
+/// present quotas on its dirty data, so it must stay under those.
 fn check_move(tables: &Tables, from: InodeId, to: InodeId) -> Result<(), FsError> {
     let stays = from == to
         || tables.context.is_write_back
@@ -138,6 +140,7 @@ fn check_move(tables: &Tables, from: InodeId, to: InodeId) -> Result<(), FsError
 
 fn check_attributes(tables: &Tables, inode: InodeId, change: &SetAttr) -> Result<(), FsError> {
     let Some(row) = tables.inode(inode) else { return Ok(()) };
+    // A new owner or group is charged for the whole object.
     let user = change.uid.filter(|uid| *uid != row.uid).map(Account::User);
     let group = change.gid.filter(|gid| *gid != row.gid).map(Account::Group);
     let whole = |counts| match change.size {
@@ -157,6 +160,7 @@ fn check_content(tables: &Tables, command: &ContentCommand) -> Result<(), FsErro
     if tables.inode(inode).is_some_and(|row| row.is_prepaid()) {
         return Ok(());
     }
+    // `end` is the least length that the file needs for the new data, or 0 if the command adds none.
     let end = match command {
         ContentCommand::Fallocate(fallocate) if !fallocate.keep_size => {
             return check_length(tables, inode, fallocate.offset.saturating_add(fallocate.length), false);
@@ -186,11 +190,13 @@ fn check_data(tables: &Tables, inode: InodeId, end: u64) -> Result<(), FsError> 
     let Some(row) = tables.inode(inode).filter(may_grow) else { return Ok(()) };
     tables.accounts().check_growth(
         &accounts(tables, inode, row.uid, row.gid),
+        // A quota on lengths is charged nothing here, and a quota on allocated bytes one byte.
         |counts| Amount::of_bytes(counts.choose(0, 1)),
         true,
     )
 }
 
+/// Checks the growth of a file to `length` bytes, against the quotas that count lengths.
 fn check_length(tables: &Tables, inode: InodeId, length: u64, is_write_back: bool) -> Result<(), FsError> {
     let Some(row) = tables.inode(inode).filter(|row| row.is_file() && length > row.size) else {
         return Ok(());

@@ -33,10 +33,12 @@ impl Version {
         self.kind == FileKind::Directory
     }
 
+    /// Returns the sort key that puts the highest rank first.
     pub(crate) fn order(&self) -> std::cmp::Reverse<(Change, Dot)> {
         std::cmp::Reverse((self.rank, self.dot))
     }
 
+    /// Whether an update of attributes applies to this version.
     fn takes(&self, update: &Update) -> bool {
         update.made_on == self.dot || update.origin == Some(self.origin)
     }
@@ -125,10 +127,12 @@ impl Entry {
             return false;
         };
         let old = &self.versions[at];
+        // The version that has the path's own name must stay above the others. Any other is a conflict file, which
+        // keeps the tag in its name, and must not rise in rank.
         let rank = if at == 0 && !has_children && !self.has_directory() {
             change.above(self.versions.get(1).map(|next| next.rank))
         } else if at > 0 && self.versions[0].rank.stamp == old.rank.stamp {
-            // With an equal stamp, the new dot could decide for the conflict file.
+            // Between equal stamps the dot decides, and could rank the conflict file first. So its stamp is lowered.
             Change { stamp: TimeNs::from_raw(old.rank.stamp.raw().saturating_sub(1)), dot: self.tag(at) }
         } else {
             Change { stamp: old.rank.stamp, dot: self.tag(at) }
@@ -171,6 +175,7 @@ impl Entry {
             return true;
         }
         let set_by = change.above(self.register(version).map(|register| register.set_by));
+        // The update applies to all versions of the same origin, unless the writer has seen several and chosen one.
         let is_alone = self.versions.iter().all(|other| other.dot == on || other.origin != version.origin);
         let origin = is_alone.then_some(version.origin);
         self.updates.retain(|old| match old.origin {
@@ -209,6 +214,7 @@ impl Entry {
         self.updates.retain(|update| self.versions.iter().any(|version| version.takes(update)));
     }
 
+    /// Returns the current attributes of a version: its own, or those of the latest update that applies to it.
     fn register(&self, version: &Version) -> Option<Register> {
         let Some(own) = &version.attributes else { return self.directory.clone() };
         let later = self.updates.iter().filter(|new| version.takes(new) && new.register.set_by > own.set_by);
@@ -217,7 +223,8 @@ impl Entry {
         };
         let mut register = update.register.clone();
         if update.made_on != version.dot {
-            // The writer has not seen this content, so it neither dates it nor grants it privileges.
+            // The update was made on another version, so its author has not seen this content. It therefore neither
+            // changes the mtime, nor sets a set-ID bit that this version lacks for the same owner and group.
             let new = &mut register.value;
             let old = &own.value;
             let kept = if (new.uid, new.gid) == (old.uid, old.gid) { old.mode } else { 0 };

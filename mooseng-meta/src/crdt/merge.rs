@@ -27,7 +27,8 @@ impl Entry {
         merge_sets(&mut self.updates, &other.updates, Update::dot, seen_here, seen_there);
         if let Some(theirs) = &other.directory {
             let is_newer = self.directory.as_ref().is_none_or(|ours| {
-                // A side that has seen the higher register and holds the lower one has collected it.
+                // The higher register normally wins. But a side that has seen the higher one and holds the lower one
+                // has collected the higher one with its tombstone. The lower one is then the newer.
                 if theirs.set_by > ours.set_by {
                     !known.covers(theirs.set_by.dot) || source_known.covers(ours.set_by.dot)
                 } else {

@@ -48,7 +48,8 @@ impl Ring {
         Self { begins: Some(((index + 1, 0), stamp)), ..Self::whole() }
     }
 
-    /// Notes the time of an entry. Below format version 14 a store lacks the time at which it ends.
+    /// Notes the time of an entry. Below format version 14 a store does not record the time of its last entry, so the
+    /// time in `begins` is 0 until the first entry supplies one.
     pub(crate) fn observe(&mut self, stamp: TimeNs) {
         if let Some((_, time)) = self.begins.as_mut().filter(|(_, time)| time.raw() == 0) {
             *time = stamp;
@@ -84,6 +85,7 @@ impl Ring {
     /// Returns the names that an object had at a record and has lost since, in that order.
     pub(crate) fn lost_names(&self, object: InodeId, serial: u64) -> impl Iterator<Item = &Place> {
         let later = self.by_object.range((object, serial + 1)..=(object, u64::MAX)).take(LATER_MAX);
+        // A name that the object got only after the record is not one that it had then.
         let mut gained = Vec::new();
         later.filter_map(|(_, serial)| self.get(*serial)).filter_map(move |Record { change, .. }| {
             let lost = change.from.as_ref().filter(|place| !gained.contains(place));

@@ -26,10 +26,13 @@ impl MetaState {
         self.apply_committed(index, logged).into()
     }
 
-    /// Like [`MetaState::apply_logged`], with all attributes in the reply.
+    /// Does the work of [`MetaState::apply_logged`], which only converts the result. The masters call this function,
+    /// because a `Reply` has all attributes, whereas a `Response` has only those of the public API.
     #[doc(hidden)]
     pub fn apply_committed(&mut self, index: u64, logged: &LoggedEntry) -> Reply {
         if !logged.is_legacy {
+            // A digest of 0 is `RollingHash::UNKNOWN`. The row `RESTART` shows that the legacy conversion has made it
+            // unknown. The hash then starts again at the first current entry, which is the same one on all replicas.
             if self.digest() == 0 && self.tables.row(&key::DIGEST) == Some(Digest::RESTART) {
                 self.tables.rows.digest = RollingHash::START;
             }
@@ -45,7 +48,8 @@ impl MetaState {
         }
     }
 
-    /// The legacy release has no limit on unacknowledged requests.
+    /// Runs a numbered request, unless it has a stored reply. Unlike the current release, the legacy release did not
+    /// limit the number of unacknowledged requests.
     fn run_legacy_once(&mut self, request: Request, entry: &Entry) -> Reply {
         let Request { id, acked_below } = request;
         let Some(window) = self.tables.windows.get(&id.session) else {
@@ -58,6 +62,7 @@ impl MetaState {
             return reply;
         }
         let response = run(&mut self.tables, entry);
+        // `LeaseHeld` is not final: the same request runs again once the lease has ended.
         if response != Reply::Refused(FsError::LeaseHeld) {
             store_reply(&mut self.tables, request);
         }
@@ -75,7 +80,9 @@ fn store_reply(tables: &mut Tables, Request { id, acked_below }: Request) {
     window.dirty = true;
     let mut acknowledged = Vec::new();
     tables.rows.scan(&key::responses(id.session), &first, &mut |key, _| {
-        let is_acknowledged = key::number_at(key, 9) < acked_below;
+        // The key is the table byte, the session and the sequence number.
+        let seq = key::number_at(key, 9);
+        let is_acknowledged = seq < acked_below;
         if is_acknowledged {
             acknowledged.push(key.to_vec());
         }
@@ -89,21 +96,26 @@ fn store_reply(tables: &mut Tables, Request { id, acked_below }: Request) {
 
 /// Runs a command, and leaves the rows that it changed as the converter would write them.
 fn run(tables: &mut Tables, entry: &Entry) -> Reply {
-    let inodes = tables.touched.inodes.len();
-    let chunks = tables.touched.chunks.len();
+    // The command appends the ids of the rows that it changes to these two lists.
+    let inodes_before = tables.touched.inodes.len();
+    let chunks_before = tables.touched.chunks.len();
     let result = run_command(tables, &entry.command, entry.stamp);
     let is_commit = matches!(entry.command, Command::Content(ContentCommand::CommitWrite { .. }));
-    for inode in tables.touched.inodes.split_off(inodes) {
+    // `split_off` takes those ids from a list, and `put_inode` or `put_chunk` appends them again.
+    for inode in tables.touched.inodes.split_off(inodes_before) {
         if let Some(mut row) = tables.inode(inode) {
+            // A legacy inode has no content version, so the converter sets it to 0.
             row.content = 0;
             tables.put_inode(inode, &row);
         }
     }
-    for chunk in tables.touched.chunks.split_off(chunks) {
+    for chunk in tables.touched.chunks.split_off(chunks_before) {
         let Some(mut row) = tables.chunk(chunk) else {
+            // The command has deleted the chunk. No `put_chunk` follows, but its id must stay in the list.
             tables.touched.chunks.push(chunk);
             continue;
         };
+        // In the legacy release, a commit made the whole chunk valid.
         if is_commit {
             row.valid_length = FULL_LENGTH;
         }
@@ -133,7 +145,8 @@ fn run_command(tables: &mut Tables, command: &Command, stamp: TimeNs) -> Result<
     }
 }
 
-/// A file may grow while another session holds a lease on it.
+/// The legacy release let a file grow while another session held a write lease on it, which the current `SetAttr` may
+/// refuse. This function grows the file first, so that `SetAttr` finds the size unchanged.
 fn extend(tables: &mut Tables, inode: InodeId, size: u64, session: Option<SessionId>) -> Result<(), FsError> {
     session.map_or(Ok(()), |session| tables.need_session(session))?;
     let mut row = tables.need_file(inode)?;
@@ -144,7 +157,8 @@ fn extend(tables: &mut Tables, inode: InodeId, size: u64, session: Option<Sessio
     Ok(())
 }
 
-/// Failed servers are dropped whether or not the others are up. The grant is refused if no server would be left.
+/// The legacy release dropped failed servers whether or not the others were up, and refused the grant if no server
+/// would be left.
 fn grant_write(
     tables: &mut Tables,
     session: SessionId,
@@ -154,10 +168,10 @@ fn grant_write(
 ) -> Result<Reply, FsError> {
     tables.need_session(session)?;
     let have_failed = |servers: &[ServerId]| servers.iter().all(|server| failed.contains(server));
-    let mut up = Vec::new();
+    let mut copies = Vec::new();
     if let Some((_, row)) = tables.chunk_at(place.inode, place.index) {
-        up = row.layout.copies()?.to_vec();
-        if row.held_by_another(Some(session)).is_none() && have_failed(&up) {
+        copies = row.layout.copies()?.to_vec();
+        if row.held_by_another(Some(session)).is_none() && have_failed(&copies) {
             if !row.is_uncommitted() {
                 return Err(FsError::Io);
             }
@@ -166,11 +180,12 @@ fn grant_write(
             }
         }
     }
-    let servers = grant::Servers { candidates, failed, up: &up, nothing_written: false, renew: false };
+    // The current `grant` drops failed servers only if another one is up, so all servers with a copy are passed as up.
+    let servers = grant::Servers { candidates, failed, up: &copies, nothing_written: false, renew: false };
     grant::grant(tables, session, place, servers)
 }
 
-/// The name list of an inode has no length limit.
+/// Sets an extended attribute as the legacy release did, which had no limit on the length of an inode's name list.
 fn set_xattr(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -191,6 +206,7 @@ fn set_xattr(
         (XattrMode::Create, true) => return Err(FsError::Exists),
         (XattrMode::Replace, false) => return Err(FsError::NoAttribute),
         (_, true) => {}
+        // In the name list, each name ends with a NUL byte.
         (_, false) => row.xattr_names = row.xattr_names.saturating_add(name.len() as u32 + 1),
     }
     tables.rows.put(&key, value.clone());

@@ -26,6 +26,7 @@ impl Overlay {
             None => Vec::new(),
             Some(row) if row.parent.raw() != 0 => vec![row.parent],
             Some(_) => self.collect(&tree::numbered(tree::LINKS, inode.raw()), &[], limit + 1, |key, _| {
+                // The key of a back-reference is a prefix of two bytes, the object, the directory and the name.
                 InodeId::from_raw(key::number_at(key, 10))
             }),
         }
@@ -87,6 +88,7 @@ impl Overlay {
     /// Stores what snapshots need of a row that is about to get this value.
     pub(super) fn keep_for_trees(&mut self, key: &[u8], new: Option<&Bytes>) {
         debug_assert!(!self.is_shown(key), "a snapshot is written to");
+        // The writers of a file's chunks (`f`) and of quotas (`Q`) store their images themselves.
         if !self.trees.snapshots.is_empty() && !matches!(key[0], b'f' | b'Q') {
             self.keep_tree_image(key, new);
         }
@@ -97,6 +99,7 @@ impl Overlay {
         let owner = (!self.trees.snapshots.is_empty()).then(|| tree::owner(key)).flatten();
         let Some((inode, _)) = owner else { return };
         let cover = match new {
+            // A new inode has no row yet, so it takes the cover of its directory.
             Some(value) if key[0] == b'i' && !self.contains(key) => {
                 self.note_cover(decode::<InodeRow>(key, value).parent)
             }
@@ -107,7 +110,8 @@ impl Overlay {
         } else if new.is_none()
             && let Some(&(table, false)) = self.head(key).0.last()
         {
-            // A temporary file leaves nothing behind.
+            // The newest image says that the row did not exist, and the row is now deleted again. Dropping that image
+            // lets a temporary file leave nothing behind.
             self.delete_tree_image(table, key, None);
         }
     }
@@ -123,13 +127,13 @@ impl Overlay {
     /// Adds an image that the table does not have.
     pub(crate) fn put_tree_image(&mut self, table: u64, key: &[u8], image: &TreeImage) {
         let mut head = self.head(key);
-        head.0.insert(head.0.partition_point(|entry| entry.0 < table), (table, image.value.is_some()));
+        head.0.insert(head.0.partition_point(|(other, _)| *other < table), (table, image.value.is_some()));
         self.put(&tree::head(key), head.to_row());
         self.put(&tree::image(table, key), image.to_row());
         self.count_class(key, image.value.as_ref(), 1);
     }
 
-    /// The image of an inode keeps its class in use.
+    /// Counts the image of an inode for its class, which it keeps in use. The default class, 0, is not counted.
     fn count_class(&mut self, key: &[u8], value: Option<&Bytes>, change: i64) {
         let class = match value {
             Some(value) if key[0] == b'i' => decode::<InodeRow>(key, value).class.raw(),
@@ -147,7 +151,7 @@ impl Overlay {
     pub(crate) fn delete_tree_image(&mut self, table: u64, key: &[u8], value: Option<&Bytes>) {
         self.count_class(key, value, -1);
         let mut head = self.head(key);
-        head.0.retain(|entry| entry.0 != table);
+        head.0.retain(|(other, _)| *other != table);
         if head.0.is_empty() {
             self.delete(&tree::head(key))
         } else {

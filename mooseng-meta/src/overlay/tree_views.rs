@@ -28,7 +28,8 @@ impl Overlay {
             && tree::owner(key).is_some_and(|(inode, _)| snapshot::is_in_range(inode))
     }
 
-    /// Returns the value in the image that a snapshot reads; `None` if it reads the live row.
+    /// Returns the value in the image that a snapshot reads: `Some(None)` if the row did not exist then, and `None` if
+    /// the snapshot reads the live row.
     fn imaged(&self, number: u64, key: &[u8], head: &Head) -> Option<Option<Bytes>> {
         let (table, exists) = head.as_of(number)?;
         Some(exists.then(|| self.row::<TreeImage>(&tree::image(table, key))?.value).flatten())
@@ -79,6 +80,7 @@ impl Overlay {
                 let dentry: Dentry = decode(key, &value);
                 Bytes::copy_from_slice(&Dentry { inode: snapshot.shown(dentry.inode)?, ..dentry }.encode())
             }
+            // The name of an extended attribute follows the table byte and the inode.
             b'x' if key[9..] == *CAPABILITIES => return None,
             _ => value,
         })
@@ -95,14 +97,18 @@ impl Overlay {
             let keyed = |(name, dentry): (FileName, Dentry)| (key::dentry(inode, &name).to_vec(), dentry);
             let entries: BTreeMap<_, _> =
                 self.snapshots_dir_entries(snapshots_dir).into_iter().map(keyed).collect();
-            entries.range(from.to_vec()..).find(|(key, dentry)| !visit(key, &dentry.encode()));
+            for (key, dentry) in entries.range(from.to_vec()..) {
+                if !visit(key, &dentry.encode()) {
+                    break;
+                }
+            }
         }
         let Some((number, original)) = self.trees.original(inode) else { return };
         let snapshot = &self.trees.snapshots[&number];
         let is_link = prefix.starts_with(tree::LINKS);
         let shown_key = |key: &[u8]| {
             let key = tree::with_inode(key, at, inode);
-            // The key of a back-reference also names a directory.
+            // The key of a back-reference also names a directory, in the 8 bytes after the object.
             if !is_link {
                 return Some(key);
             }
@@ -155,6 +161,7 @@ impl Overlay {
         if !row.is_dir() {
             return None;
         }
+        // The entries are ordered by the hashes of their names, which are spread evenly.
         let span = key::COOKIES_END.checked_div(row.size)?.checked_mul(SPANNED_ENTRIES)?;
         let start = match from[at + 8..].first_chunk() {
             Some(hash) => u64::from_be_bytes(*hash),
@@ -250,6 +257,7 @@ impl Overlay {
             .roots_of(snapshots_dir)
             .filter_map(|root| Some(self.trees.of(root).next_back()?.1.created))
             .max()
+            // A `.snapshots` directory with nothing to show does not exist.
             .or((size > 0).then_some(directory.ctime))?;
         let row = InodeRow {
             nlink: 2 + size as u32,

@@ -138,6 +138,8 @@ impl Goals<'_> {
         let goal = self.constant_goal(class)?;
         let files = Vec::from_iter(files.iter().map(|file| file.raw()));
         let mut runs = files.chunk_by(|one, next| next - one <= RUN_GAP_MAX);
+        // The scan drops each file of the run that has the class. It stops at a file that is missing or has another
+        // class, which leaves the run non-empty.
         let has_class = |mut run: &[u64]| {
             let from = key::inode(InodeId::from_raw(run[0]));
             self.tables.rows.scan(&from[..1], &from, &mut |key, value| {

@@ -65,6 +65,7 @@ impl Cuts<'_> {
             [] if is_shared => export.member(),
             [ENTRIES, from @ ..] if is_shared => export.entries(from),
             [] => export.all(InodeId::from_raw(0), (HEAD, &[])),
+            // The eight bytes after `OBJECTS` are the inode.
             bytes @ [OBJECTS, _, _, _, _, _, _, _, _, part @ HEAD..=EXTENTS, from @ ..] => {
                 export.all(InodeId::from_raw(key::number_at(bytes, 1)), (*part, from))
             }
@@ -78,6 +79,7 @@ impl Cuts<'_> {
 /// Ends a page, with the position of the next.
 type Flow = ControlFlow<ExportCursor>;
 
+/// Returns the cursor for a position within an object.
 fn within(inode: InodeId, part: u8, from: &[u8]) -> ExportCursor {
     ExportCursor([&[OBJECTS], &inode.raw().to_be_bytes()[..], &[part], from].concat())
 }
@@ -108,7 +110,7 @@ struct Export<'a> {
     member: Option<CellId>,
     records: Vec<Record>,
     bytes_left: usize,
-    /// The size of the last record's list.
+    /// The size of the last record's list; 0 if the next item must begin a new record.
     list_bytes: usize,
 }
 
@@ -182,6 +184,8 @@ impl Export<'_> {
             }
         }
         let Some(row) = row else { return Continue(()) };
+        // A directory's quotas are shipped as extended attributes, and their keys sort before those of the real ones.
+        // Generation 0 means that the cell has never had a quota.
         if part <= XATTRS
             && row.is_dir()
             && self.tables.quotas.generation > 0

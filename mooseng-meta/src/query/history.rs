@@ -115,6 +115,7 @@ impl Lister<'_> {
         }
         self.steps += 1;
         let change = &record.change;
+        // A directory that loses its name changes the paths below it, so the cached path is dropped.
         if change.kind == FileKind::Directory && change.from.is_some() {
             self.last_directory = None;
         }
@@ -165,11 +166,13 @@ impl Lister<'_> {
         }
         let mut path = None;
         if let Some(chain) = self.chain_to_top(directory, serial) {
-            let path = path.insert(Vec::new());
+            let mut joined = Vec::new();
+            // Each pair is a directory and its parent.
             for pair in chain.windows(2).rev() {
-                path.push(b'/');
-                path.extend(self.name_at(pair[1], pair[0], serial)?);
+                joined.push(b'/');
+                joined.extend(self.name_at(pair[1], pair[0], serial)?);
             }
+            path = Some(joined);
         }
         self.last_directory = Some((directory, path.clone()));
         Ok(path)

@@ -66,7 +66,8 @@ impl Goals<'_> {
         (found, resume)
     }
 
-    /// Returns the different goals of these classes. Each class has that of its state which survives most losses.
+    /// Returns the different goals of these classes. If a class has holders in several states, the goal that survives
+    /// the most losses applies.
     #[must_use]
     #[doc(hidden)]
     pub fn goals_of_holders(
@@ -104,6 +105,7 @@ impl Goals<'_> {
             return;
         }
         let inode = key::inode(file);
+        // The snapshots that read through this reference have the numbers above `after`, up to `last`.
         let last = holder.image_table().unwrap_or(u64::MAX);
         let images =
             if self.tables.trees().tree_snapshots().is_empty() { Vec::new() } else { rows.head(&inode).0 };

@@ -42,6 +42,7 @@ impl SharedChunks<'_> {
         };
         let chunks = tables.chunks_from(file, ChunkIndex::from_raw(0), COMPARED_MAX + 1);
         let own = chunks.iter().filter(|(_, chunk)| !tables.shared_chunks().is_shared_chunk(*chunk));
+        // A snapshot reads a live chunk if it is newer than the last image of that chunk's position.
         let imaged = own.map(|(index, _)| self.image_before(&key::file_chunk(file, *index), u64::MAX));
         let after = if chunks.len() > COMPARED_MAX { Some(0) } else { imaged.min() };
         match after {
@@ -67,7 +68,7 @@ impl SharedChunks<'_> {
 
     /// Returns the last table before this one with an image of a row, or 0.
     pub(super) fn image_before(self, key: &[u8], table: u64) -> u64 {
-        self.tables.rows.head(key).0.iter().map(|entry| entry.0).rfind(|number| *number < table).unwrap_or(0)
+        self.tables.rows.head(key).0.iter().map(|(number, _)| *number).rfind(|number| *number < table).unwrap_or(0)
     }
 
     /// Returns a file's numbers in the snapshots of a cover that follow `after`, up to `last`.

@@ -12,7 +12,7 @@ use crate::server::{ServerMode, ServerRow};
 use crate::state::MetaState;
 use crate::tables::Cells;
 
-/// The key prefixes of the inherited rows.
+/// The key prefixes of the inherited rows: chunkservers, storage classes, settings and the topology.
 const PREFIXES: [&[u8]; 4] = [b"v", b"y", &key::VALUES, &key::TOPOLOGY];
 /// An entry takes no further row once it has this many bytes.
 const ENTRY_BYTES_MAX: usize = 128 << 10;

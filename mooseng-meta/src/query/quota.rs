@@ -15,6 +15,7 @@ impl Accounts<'_> {
     #[doc(hidden)]
     pub fn quota_summary(self) -> QuotaSummary {
         let quotas = &self.tables.quotas;
+        // The accounts of users and groups sort after those of directories.
         let has_owners = quotas.limits.range(Account::User(0)..).next().is_some();
         QuotaSummary { generation: quotas.generation, has_directories: quotas.has_directories(), has_owners }
     }

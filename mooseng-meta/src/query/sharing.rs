@@ -13,6 +13,7 @@ impl SharedChunks<'_> {
     #[must_use]
     #[doc(hidden)]
     pub fn position_of(self, chunk: ChunkId, row: &ChunkRow) -> ExtentId {
+        // The limit is 1 for a shared chunk, and 0 for any other, whose row has its position.
         self.references(chunk, row.is_shared().into()).pop().map_or(row.position(), |(holder, _)| holder.at)
     }
 

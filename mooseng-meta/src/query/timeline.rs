@@ -24,6 +24,7 @@ impl<'a> Timelines<'a> {
     #[doc(hidden)]
     pub fn origin_of(self, chunk: ChunkId) -> u32 {
         let Timeline { number, id, .. } = self.timeline_of(chunk);
+        // The result is the upper half of the timeline's id, but at least 1 after the first timeline.
         ((id >> 32) as u32).max((number > 0).into())
     }
 
@@ -107,6 +108,8 @@ impl MetaState {
         let [_, next_chunk, ..] = &mut mark.issued;
         *next_chunk = (highest.count() + 1).min(ISSUED_MAX[1]).max(*next_chunk);
         let kinds = if self.cell() == CellId::ROOT { ID_KINDS } else { CELL_ID_KINDS };
+        // A rollback is proved by an id that this state has not issued, by a mark that is not on its history, or by a
+        // chunk whose id a start since the last rollback has skipped.
         let is_ahead =
             mark.issued.iter().zip(self.timelines().issued()).take(kinds).any(|(seen, own)| *seen > own);
         let has_diverged =
@@ -133,6 +136,7 @@ impl MetaState {
             && !self.has_passed(&rows.mark)
     }
 
+    /// Whether a mark lies on the history of this state.
     fn has_passed(&self, mark: &Mark) -> bool {
         let end = || {
             self.timelines()

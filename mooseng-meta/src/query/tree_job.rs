@@ -96,6 +96,8 @@ impl<'a> Trees<'a> {
         tables.quotas.limits.keys().find_map(|&account| {
             let Account::Directory(directory) = account else { return None };
             let snapshot = &tables.rows.trees.snapshots[&number];
+            // A quota at or above the root sees the whole tree replaced. One inside the tree sees only its own
+            // directory replaced.
             let sides = match above.contains(&account) {
                 true => (root, source),
                 false => (
