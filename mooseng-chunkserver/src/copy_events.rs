@@ -151,7 +151,7 @@ impl CopyEvents {
     /// If that many would overflow the queues, this schedules a full report to every master instead, and returns
     /// `false`. That report is built from the store and may begin at once, so the caller must already have made the
     /// change there.
-    pub(crate) fn has_room_for(&self, count: u64) -> bool {
+    pub(crate) fn admit_or_report_fully(&self, count: u64) -> bool {
         let has_room = count <= EVENTS_MAX as u64;
         if !has_room {
             self.for_all(|inbox| inbox.requeue(PendingReport::Full));

@@ -366,7 +366,7 @@ impl Store {
             }
             *reported = true;
             // Without room for the events, this call schedules a full report instead.
-            if self.events.has_room_for(disk.copies()) {
+            if self.events.admit_or_report_fully(disk.copies()) {
                 let number = self.number(disk);
                 let index = self.lock();
                 // Under the lock, so that no event follows that of a replacement on another disk.

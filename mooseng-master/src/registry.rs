@@ -334,7 +334,13 @@ impl Registry {
 
     /// Returns those of `servers` that are up and, with `needs_report`, have reported a copy of `chunk`.
     #[must_use]
-    pub fn up_with(&self, chunk: ChunkId, needs_report: bool, servers: &[ServerId], now: Duration) -> Vec<ServerId> {
+    pub fn up_with(
+        &self,
+        chunk: ChunkId,
+        needs_report: bool,
+        servers: &[ServerId],
+        now: Duration,
+    ) -> Vec<ServerId> {
         let replica = ReplicaId::full_copy(chunk);
         let has = |id: ServerId, server: &KnownServer| {
             !needs_report || (server.has_reported(chunk.cell()) && self.copy(id, replica).is_some())

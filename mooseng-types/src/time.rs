@@ -47,7 +47,7 @@ impl TimeNs {
     /// This time and `ms` milliseconds more.
     #[must_use]
     pub const fn plus_ms(self, ms: u64) -> Self {
-        Self(self.0.saturating_add(ms.saturating_mul(1_000_000) as i64))
+        Self(self.0.saturating_add_unsigned(ms.saturating_mul(1_000_000)))
     }
 }
 
@@ -118,6 +118,11 @@ pub fn seconds(seconds: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn adding_centuries_never_moves_a_time_backwards() {
+        assert_eq!(TimeNs::from_raw(5).plus_ms(u64::MAX), TimeNs::from_raw(i64::MAX));
+    }
 
     #[test]
     fn duration_round_trips() {

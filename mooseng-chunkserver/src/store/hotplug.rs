@@ -45,7 +45,7 @@ impl Store {
     /// Sets a disk's state and reports the affected copies to the masters.
     pub(crate) fn set_disk_state(&self, disk: &Arc<ChunkDisk>, state: DiskState) {
         disk.set_state(state);
-        if !self.events.has_room_for(disk.copies()) {
+        if !self.events.admit_or_report_fully(disk.copies()) {
             return;
         }
         for chunk in self.chunks_of(disk) {

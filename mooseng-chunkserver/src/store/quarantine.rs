@@ -202,7 +202,8 @@ impl Quarantine {
         };
         let bundles =
             self.bundles.first_expiries(max).into_iter().enumerate().take_while(is_among_first).count();
-        let in_files = self.delete(self.claim_first(max - bundles, |entry| entry.until_unix_s <= now_unix_s))?;
+        let in_files =
+            self.delete(self.claim_first(max - bundles, |entry| entry.until_unix_s <= now_unix_s))?;
         Ok(in_files + self.bundles.delete_due(now_unix_s, bundles)?)
     }
 

@@ -232,8 +232,9 @@ impl Setup {
                 "the disks belong to another cluster, {other}: repeat this command with other disks"
             );
         }
-        for (role, location) in
-            [(Role::Client, None)].into_iter().chain(node.daemons().map(|(role, location)| (role, Some(location))))
+        for (role, location) in [(Role::Client, None)]
+            .into_iter()
+            .chain(node.daemons().map(|(role, location)| (role, Some(location))))
         {
             let path = self.machine.config(role);
             if path.exists() {

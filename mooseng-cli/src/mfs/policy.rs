@@ -180,8 +180,9 @@ impl Change {
         let class = class_of(object)?;
         let present = self.property.of(&class);
         // `+` only raises a number and `-` only lowers one, so neither changes a named class.
-        let is_excluded =
-            self.only_if.is_some_and(|order| matches!(present, Value::Name(_)) || self.value.cmp(&present) != order);
+        let is_excluded = self
+            .only_if
+            .is_some_and(|order| matches!(present, Value::Name(_)) || self.value.cmp(&present) != order);
         if present == self.value || is_excluded {
             return Ok(Outcome::Unchanged);
         }

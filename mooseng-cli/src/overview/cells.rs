@@ -90,7 +90,8 @@ pub(super) fn table(map: &pb::CellMap) -> Vec<Cell> {
 pub(super) fn assess_safety(cells: &[Cell], has_leader: bool, verdict: (Safety, String)) -> (Safety, String) {
     let others = || cells.iter().filter(|cell| cell.cell != 0);
     let silent: Vec<&Cell> = others().filter(|cell| cell.state == "no-leader").collect();
-    let lacking_voter = others().find(|cell| cell.voters_reachable.is_some_and(|reachable| reachable < cell.voters));
+    let lacking_voter =
+        others().find(|cell| cell.voters_reachable.is_some_and(|reachable| reachable < cell.voters));
     match (&silent[..], lacking_voter) {
         _ if cells.is_empty() => verdict,
         _ if !has_leader => {

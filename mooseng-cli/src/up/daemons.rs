@@ -105,8 +105,12 @@ impl Daemons {
 
     /// Starts masters and chunkservers.
     pub(crate) fn start_servers(&mut self) -> anyhow::Result<()> {
-        let names: Vec<String> =
-            self.daemons.iter().filter(|daemon| daemon.kind != "mount").map(|daemon| daemon.name.clone()).collect();
+        let names: Vec<String> = self
+            .daemons
+            .iter()
+            .filter(|daemon| daemon.kind != "mount")
+            .map(|daemon| daemon.name.clone())
+            .collect();
         names.iter().try_for_each(|name| self.start(name))
     }
 

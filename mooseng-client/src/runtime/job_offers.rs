@@ -84,11 +84,8 @@ impl JobOffers {
         let (token, _) = key;
         let request =
             if value.len() <= OFFER_BYTES_MAX { schema::TreeJobRequest::decode(value).ok() } else { None };
-        let request = schema::TreeJobRequest {
-            token,
-            directory: directory.raw(),
-            ..request.ok_or(FsError::Invalid)?
-        };
+        let request =
+            schema::TreeJobRequest { token, directory: directory.raw(), ..request.ok_or(FsError::Invalid)? };
         let is_possible = match &request.task {
             _ if request.action() != schema::TreeJobAction::Start => true,
             Some(Task::Clone(clone)) => {

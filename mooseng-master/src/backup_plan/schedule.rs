@@ -119,7 +119,9 @@ impl Schedule {
             return None;
         }
         let mut is_requested = false;
-        for (_, run) in self.runs.iter_mut().filter(|(_, run)| matches!(run, Run::Waiting) && !at.is_suspended) {
+        for (_, run) in
+            self.runs.iter_mut().filter(|(_, run)| matches!(run, Run::Waiting) && !at.is_suspended)
+        {
             *run = Run::Running;
             is_requested = true;
         }

@@ -50,8 +50,9 @@ impl LeaseTable {
             let recalled = self.unacknowledged(inode, now).map(|(session, ..)| session);
             for session in leased.chain(recalled).filter(|session| Some(*session) != by) {
                 let number = self.unacknowledged.get(&(inode, session));
-                let is_awaited = number
-                    .is_some_and(|number| waits.acks.iter().any(|(holder, _, awaited)| *holder == session && awaited >= number));
+                let is_awaited = number.is_some_and(|number| {
+                    waits.acks.iter().any(|(holder, _, awaited)| *holder == session && awaited >= number)
+                });
                 invariant!(is_awaited, "a change of {inode} is acknowledged while {session} may cache it");
             }
         }

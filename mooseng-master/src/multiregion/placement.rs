@@ -203,7 +203,8 @@ fn substitute(
     }
     let strictness = request.goal.strictness().unwrap_or(request.strictness);
     let open = Slots { copies: vec![&LabelExpression::ANY; missing.len()], taken: slots.taken };
-    let mut rest = problem(request, matching.servers, matching.topology, &open, strictness == Strictness::Loose);
+    let mut rest =
+        problem(request, matching.servers, matching.topology, &open, strictness == Strictness::Loose);
     rest.distinguish = distinguish;
     for (_, server) in pairs.iter() {
         rest.uses[*server] = Use::Counted;

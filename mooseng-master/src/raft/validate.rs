@@ -67,7 +67,8 @@ pub(super) fn check_snapshot(message: &eraftpb::Message, own: u64) -> Result<(),
     }
     let metadata = message.get_snapshot().get_metadata();
     let state = metadata.get_conf_state();
-    let is_in_range = (1..=COUNTER_MAX).contains(&metadata.index) && (1..=message.term).contains(&metadata.term);
+    let is_in_range =
+        (1..=COUNTER_MAX).contains(&metadata.index) && (1..=message.term).contains(&metadata.term);
     let members: BTreeSet<u64> = state.voters.iter().chain(&state.learners).copied().collect();
     let distinct = members.len() == state.voters.len() + state.learners.len() && !members.contains(&0);
     if !is_in_range {

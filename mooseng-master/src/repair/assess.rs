@@ -49,7 +49,8 @@ impl Tally {
         let doubtful = doubtful.count();
         let present = live + view.unlisted.len();
         let mut conditions = 0;
-        let mut set_if = |condition: Condition, applies: bool| conditions |= u8::from(applies) << condition as u8;
+        let mut set_if =
+            |condition: Condition, applies: bool| conditions |= u8::from(applies) << condition as u8;
         let readable = live + doubtful;
         set_if(Condition::Missing, readable == 0);
         set_if(Condition::Endangered, readable == 1 && view.wanted > 1);
@@ -243,7 +244,7 @@ fn add_unlisted(view: &ChunkView, is_accepted: impl Fn(ServerId) -> bool) -> Opt
     Some(if verified { Step::Add { server, version } } else { Step::Verify { copies: vec![(server, 0)] } })
 }
 
-/// Returns the next step for a chunk whose row has a good copy. It adds and replaces copies before it removes any.
+/// Returns the next step for a chunk whose row has a good copy. It adds and replaces copies before it removes a good one.
 fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
     let wanted = view.wanted;
     let live = sources.len();

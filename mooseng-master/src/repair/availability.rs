@@ -62,7 +62,10 @@ impl Availabilities {
     }
 
     /// Updates all standings and returns the servers whose standing changed.
-    pub(crate) fn follow(&mut self, current: impl Iterator<Item = (ServerId, Availability)>) -> Vec<ServerId> {
+    pub(crate) fn follow(
+        &mut self,
+        current: impl Iterator<Item = (ServerId, Availability)>,
+    ) -> Vec<ServerId> {
         let before = std::mem::replace(&mut self.0, current.collect());
         let has_changed =
             |(server, availability): &(&ServerId, &Availability)| before.get(server) != Some(availability);

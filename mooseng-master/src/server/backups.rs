@@ -142,7 +142,11 @@ impl Server {
             self.backups.schedule.summary(&situation).map(|summary| pb::BackupSummary {
                 newest_ns: summary.newest.map(|newest| newest.created.raw()),
                 copies: summary.newest.map_or(0, |newest| newest.copies as u32),
-                interval_s: if situation.policy.is_scheduled { situation.policy.interval.as_secs() } else { 0 },
+                interval_s: if situation.policy.is_scheduled {
+                    situation.policy.interval.as_secs()
+                } else {
+                    0
+                },
                 running: summary.is_running,
                 suspended: situation.is_suspended,
                 problem: summary.problem,

@@ -221,7 +221,7 @@ impl Service {
             return self.pending.fail(&mut self.out, ticket, &FsError::Io.into());
         }
 
-        // The state would refuse the command now. Parking it keeps that refusal out of the log, and spares the client polling.
+        // The command conflicts with a lease, or the leader holds new leases back. Parking it spares the client polling.
         cell.parking(&mut self.out).recall_blocking(state, lease, now);
         cell.snapshots.is_copy_due |= state.shared_chunks().needs_copy((lease.inode, lease.index));
         let is_parked = cell.parked.park(proposal, lease, now, deadline);

@@ -180,7 +180,9 @@ impl Cutter {
                 *fewest = blockers.len();
                 *fewest_since = now;
             }
-            Phase::Holding { fewest, fewest_since, .. } if now >= *fewest_since + STALL + rtt * ROUND_TRIPS => {
+            Phase::Holding { fewest, fewest_since, .. }
+                if now >= *fewest_since + STALL + rtt * ROUND_TRIPS =>
+            {
                 *fewest = usize::MAX;
                 *fewest_since = now;
                 self.exempt = blockers.iter().map(|blocker| blocker.lease.holder).collect();

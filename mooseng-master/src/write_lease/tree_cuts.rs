@@ -171,7 +171,7 @@ impl TreeCuts {
             if cut.awaits_stand_ins(state, now, &mut work) {
                 continue;
             }
-            // Without this, a writer could go on changing a chunk that the snapshot shows.
+            // The state refuses a snapshot while a writer can change one of its chunks.
             cut.recall_write_leases(state, now, rtt, &mut work);
         }
         work

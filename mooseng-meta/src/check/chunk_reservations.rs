@@ -24,14 +24,12 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         let first = ChunkId::from_raw(key::number_at(key, key::CHUNK_RESERVATIONS.len()));
         let row: ChunkReservation = decode(key, value);
         let (_, position) = position_of(first);
-        let is_valid = state.format_version() >= FormatVersion::PACKED
-            && position == 0
-            && !row.servers.is_empty();
+        let is_valid =
+            state.format_version() >= FormatVersion::PACKED && position == 0 && !row.servers.is_empty();
         findings.require(is_valid, || format!("the reservation at {first} is invalid"));
         let was_listed = listed.remove(&(row.session, first));
-        findings.require(was_listed, || {
-            format!("the reservation at {first} is not listed with {}", row.session)
-        });
+        findings
+            .require(was_listed, || format!("the reservation at {first} is not listed with {}", row.session));
         for (_, chunk) in row.open_ids(first) {
             findings.require(state.chunk_table().has_issued(chunk), || {
                 format!("{chunk} would be allocated again")

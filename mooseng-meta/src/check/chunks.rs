@@ -252,5 +252,7 @@ fn check_row(
     }
     let is_stored_twice =
         row.index.raw() == 0 && row.committed.raw() > 0 && findings.inlined.contains(row.inode.raw());
-    findings.require(!is_stored_twice, || format!("{} has its first bytes both inline and in {chunk}", row.inode));
+    findings.require(!is_stored_twice, || {
+        format!("{} has its first bytes both inline and in {chunk}", row.inode)
+    });
 }

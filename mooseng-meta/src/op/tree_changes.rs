@@ -36,7 +36,8 @@ impl Trees<'_> {
                 .max(rows.trees.removed.range(range()).next_back())
                 .copied()
         };
-        let first = if cursor.is_empty() { table_before(number.max(other)) } else { Some(tree::number(cursor)) };
+        let first =
+            if cursor.is_empty() { table_before(number.max(other)) } else { Some(tree::number(cursor)) };
         let images = |table: u64, kind: u8| {
             let from = if Some(table) == first { cursor } else { &[] };
             rows.collect(&tree::image(table, &[kind]), from, page + 1, |key, _| key.to_vec())

@@ -68,7 +68,14 @@ impl SharedChunks<'_> {
 
     /// Returns the last table before this one with an image of a row, or 0.
     pub(super) fn image_before(self, key: &[u8], table: u64) -> u64 {
-        self.tables.rows.head(key).0.iter().map(|(number, _)| *number).rfind(|number| *number < table).unwrap_or(0)
+        self.tables
+            .rows
+            .head(key)
+            .0
+            .iter()
+            .map(|(number, _)| *number)
+            .rfind(|number| *number < table)
+            .unwrap_or(0)
     }
 
     /// Returns a file's numbers in the snapshots of a cover that follow `after`, up to `last`.

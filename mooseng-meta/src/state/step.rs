@@ -84,7 +84,8 @@ impl Step {
 fn has_preparation(tables: &Tables, changed: &[InodeId]) -> bool {
     let changed_lost_found = !changed.is_empty()
         && matches!(lost_found::find(tables), Ok(Some(directory)) if changed.contains(&directory));
-    changed_lost_found || tables.context.confined.is_some_and(|(_, confinement)| confinement.actor().is_some())
+    changed_lost_found
+        || tables.context.confined.is_some_and(|(_, confinement)| confinement.actor().is_some())
 }
 
 fn validate_chunk(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Violation> {

@@ -111,7 +111,9 @@ pub(super) fn note(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
 
 /// Fails if a directory's copy lacks its limits.
 pub(super) fn compare(job: &Job<'_>, item: &Item<'_>, inode: u64) -> Result<()> {
-    let Some(quota) = item.moosefs.quota.as_ref().filter(|quota| quota.limits(ALL_AMOUNTS)) else { return Ok(()) };
+    let Some(quota) = item.moosefs.quota.as_ref().filter(|quota| quota.limits(ALL_AMOUNTS)) else {
+        return Ok(());
+    };
     let wanted = convert(quota, job.classes.copies(&item.moosefs).unwrap_or(1));
     let reply = job.administer(|cells| {
         Ok(cells.owner(inode).call_leader(&GetQuotasRequest { inode, owners: false })?)

@@ -422,7 +422,8 @@ impl Host {
                 // were forgotten while it restarts, the two would keep restarting each other.
                 let current = self.edited(Role::Master, text, &replies)?;
                 let knows_leader = replies.iter().any(|(_, reply)| {
-                    reply.master_number == own.id && reply.masters.iter().any(|master| master.role == "leader")
+                    reply.master_number == own.id
+                        && reply.masters.iter().any(|master| master.role == "leader")
                 });
                 if current != *text && !knows_leader {
                     files::replace(&machine.config(Role::Master), &current)?;

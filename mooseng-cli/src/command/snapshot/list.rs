@@ -104,11 +104,9 @@ fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::Snapsho
         });
         let present_paths = paths(&masters, moved.iter().flat_map(|snapshot| &snapshot.root))?;
         let shown = output::raw_name(&masters.full_path(&path));
-        snapshots.extend(
-            moved
-                .into_iter()
-                .filter(|snapshot| snapshot.root.as_ref().is_some_and(|root| present_paths[&root.inode] == shown)),
-        );
+        snapshots.extend(moved.into_iter().filter(|snapshot| {
+            snapshot.root.as_ref().is_some_and(|root| present_paths[&root.inode] == shown)
+        }));
     }
     if snapshots.is_empty() {
         found.with_context(|| output::path(typed))?;

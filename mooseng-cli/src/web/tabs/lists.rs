@@ -40,7 +40,11 @@ impl<Rank: Ord, Row> Selection<Rank, Row> {
     }
 
     /// Adds a cell's pages until an empty one, or until they exceed its share of `READ_MAX` among `cell_count` cells.
-    fn read(&mut self, cell_count: usize, mut next_page: impl FnMut() -> Result<Vec<(Rank, Row)>>) -> Result<()> {
+    fn read(
+        &mut self,
+        cell_count: usize,
+        mut next_page: impl FnMut() -> Result<Vec<(Rank, Row)>>,
+    ) -> Result<()> {
         let end = self.read + READ_MAX / cell_count;
         while self.read <= end {
             let page = next_page()?;

@@ -34,11 +34,7 @@ pub(crate) struct Original {
 
 impl Original {
     pub(crate) fn apply(this: Option<Self>, attr: FileAttr) -> FileAttr {
-        this.map_or(attr, |original| FileAttr {
-            ino: INodeNo(original.inode),
-            perm: original.mode,
-            ..attr
-        })
+        this.map_or(attr, |original| FileAttr { ino: INodeNo(original.inode), perm: original.mode, ..attr })
     }
 }
 

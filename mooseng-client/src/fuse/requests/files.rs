@@ -51,7 +51,7 @@ pub(crate) struct Write {
 /// Where the data of a write request comes from, and where it goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WriteKind {
-    /// The kernel writes dirty pages back. No program waits for the result.
+    /// The kernel writes dirty pages back. No `write` call waits for the result.
     WriteBack,
     /// A program writes at the end of the file, which only the cluster knows.
     Append,

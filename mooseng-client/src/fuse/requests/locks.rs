@@ -209,7 +209,8 @@ impl LockUsers {
         let is_watched =
             owner.kind == LockKind::Posix && file.inode.has_skipped_flush.load(Ordering::Relaxed);
         let needs_descriptor = is_watched && !is_known(&self.files.lock());
-        let descriptor = if needs_descriptor { Descriptor::of_call(request.pid, request.thread) } else { None };
+        let descriptor =
+            if needs_descriptor { Descriptor::of_call(request.pid, request.thread) } else { None };
         let siblings = match descriptor.as_ref() {
             Some(descriptor) => descriptor.read_only_siblings(request.thread),
             None => Vec::new(),

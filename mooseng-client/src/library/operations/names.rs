@@ -207,7 +207,9 @@ impl Names {
                 }
                 RemoveStep::Queue => {
                     let may_queue = admitted.is_some() && self.admission.may_defer_changes();
-                    if may_queue && (queue(target) || self.attr_sender.request_delegation(parent)? && queue(target)) {
+                    if may_queue
+                        && (queue(target) || self.attr_sender.request_delegation(parent)? && queue(target))
+                    {
                         return Ok(());
                     }
                 }

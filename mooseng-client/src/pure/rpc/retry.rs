@@ -131,7 +131,7 @@ impl Retry {
             _ => {}
         }
 
-        // Only these two errors prove that the request was not executed.
+        // Of the remaining errors, only these two prove that the request was not executed.
         self.in_doubt |= !matches!(error, CallError::NotLeader { .. } | CallError::Denied { .. });
         if elapsed >= self.limit {
             let after_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);

@@ -11,7 +11,7 @@ use mooseng_types::{FsError, InodeId};
 use super::op::{DelegatedOp, OpKind, RejectedOp};
 use crate::common::ledger::{Record, Risks};
 
-/// The most inodes whose next `fsync` fails. Beyond it every `fsync` fails once.
+/// The most inodes whose next `fsync` fails. Further rejections fail one `fsync` of any inode, and `syncfs`.
 const FAILED_MAX: usize = 1 << 16;
 
 /// The rejected operation at the head of the queue, and the inodes that have an error pending.

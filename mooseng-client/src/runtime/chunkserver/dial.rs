@@ -73,7 +73,9 @@ impl ChunkClient {
         let other_region =
             Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own);
         self.hedging().set_region(placement.server, other_region);
-        self.server(address).is_in_other_region.store(other_region.is_some() && !own.is_empty(), Ordering::Relaxed);
+        self.server(address)
+            .is_in_other_region
+            .store(other_region.is_some() && !own.is_empty(), Ordering::Relaxed);
         let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
         // A server that accepts no data is probed like one that does not reply.
         stream.writer().socket().set_write_timeout(Some(timers.probe_after())).map_err(failed)?;

@@ -328,7 +328,7 @@ impl<'a> PendingReads<'a> {
     }
 }
 
-/// Compares a payload with its checksums. No data from a chunkserver is used before this.
+/// Compares a payload with its checksums. The payload is not used before this.
 fn verify(source: &Source, wanted: ReadRequest, reply: &pb::ReadChunkReply, payload: Bytes) -> ReadReply {
     let chunk = source.chunk.chunk;
     let replica = ReplicaId::new(chunk, wanted.index).unwrap_or(ReplicaId::full_copy(chunk));

@@ -174,7 +174,10 @@ pub(crate) fn list_chunks(
         return rejected(format!("no file has {only}"));
     }
     // Some chunks may have been deleted since they were listed. The caller resumes after the last one returned.
-    respond(&pb::ListChunksReply { end: request.only != 0 || wanted_count < limit || chunks.is_empty(), chunks })
+    respond(&pb::ListChunksReply {
+        end: request.only != 0 || wanted_count < limit || chunks.is_empty(),
+        chunks,
+    })
 }
 
 /// A shared chunk has copies for the classes of all files that hold it. Once it has all that the class of `file` asks

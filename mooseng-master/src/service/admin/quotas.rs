@@ -155,10 +155,12 @@ pub(crate) fn set(
     let state = group.state();
     require_quotas(state)?;
     match quota::account(request.account)? {
-        Account::Directory(_) => match directory_at(leases, state, now, state.cell().root(), &request.path)? {
-            Ok(directory) => set_for(group, now, Account::Directory(directory), request),
-            Err(wait) => Ok(wait),
-        },
+        Account::Directory(_) => {
+            match directory_at(leases, state, now, state.cell().root(), &request.path)? {
+                Ok(directory) => set_for(group, now, Account::Directory(directory), request),
+                Err(wait) => Ok(wait),
+            }
+        }
         account => set_for(group, now, account, request),
     }
 }

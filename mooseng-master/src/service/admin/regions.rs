@@ -217,7 +217,8 @@ pub(crate) fn removal_warning(
     let mut census = census(cluster, group, now);
     census.nodes.get_mut(region_of(group, member, now))?.voters -= 1;
     let (indispensable, _) = census.indispensable();
-    let region = indispensable.into_iter().find(|region| group.state().regions().layout.get(region).is_some())?;
+    let region =
+        indispensable.into_iter().find(|region| group.state().regions().layout.get(region).is_some())?;
     Some(format!("; the loss of region {region} would then leave no majority"))
 }
 

@@ -45,8 +45,9 @@ impl Locator<'_> {
         let base = match &source.replicas {
             SourceReplicas::Copies(servers) => location(source.chunk, source.version, length, servers),
             SourceReplicas::Shards { code, shards } => {
-                let address =
-                    |index: u8| shards.iter().find(|(_, held)| *held == index).map(|(address, _)| address.clone());
+                let address = |index: u8| {
+                    shards.iter().find(|(_, held)| *held == index).map(|(address, _)| address.clone())
+                };
                 let servers =
                     Vec::from_iter((1..=code.shards()).map(|index| address(index).unwrap_or_default()));
                 pb::ChunkLocation {

@@ -38,9 +38,9 @@ fn entries(
     let mut all: Vec<_> = file.table.iter().map(|lock| entry(lock, false)).collect();
     if let Some(delegate) = file.delegate {
         match locks.survey.report(delegate, survey) {
-            Some(report) => {
-                all.extend(report.get(&inode).into_iter().flatten().map(|&(lock, waiting)| entry(lock, waiting)))
-            }
+            Some(report) => all.extend(
+                report.get(&inode).into_iter().flatten().map(|&(lock, waiting)| entry(lock, waiting)),
+            ),
             None => all.push((delegate, None, false)),
         }
     }

@@ -323,7 +323,11 @@ impl SubscriberHandler<'_> {
                 }
                 continue;
             }
-            let purpose = if step == Step::Publish { Purpose::Publish(source.cell) } else { Purpose::Step(source.cell) };
+            let purpose = if step == Step::Publish {
+                Purpose::Publish(source.cell)
+            } else {
+                Purpose::Step(source.cell)
+            };
             let Some(step) = inbound.convert(step, group.state(), root, now) else {
                 break;
             };

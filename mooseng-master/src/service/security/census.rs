@@ -57,9 +57,8 @@ impl<'a> Census<'a> {
         // A node stays on the connection over which it enrolled, and that connection shows no certificate. Such a peer,
         // and this master itself, is matched by name and role to the newest certificate.
         let by_key = peers.filter(|peer| peer.node_id().is_none());
-        let mut unmatched: BTreeSet<_> = by_key
-            .map(|peer| (peer.name.as_str(), node_role(peer.role) as u8))
-            .collect();
+        let mut unmatched: BTreeSet<_> =
+            by_key.map(|peer| (peer.name.as_str(), node_role(peer.role) as u8)).collect();
         unmatched.insert((&root.config().name, NodeRole::Master as u8));
         let is_candidate = |certificate: &&NodeCertificate| {
             (certificate.enrolled_with.is_some() || certificate.role == NodeRole::Master)

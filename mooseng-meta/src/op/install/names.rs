@@ -46,7 +46,8 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
             links::parse_entry(key, value).filter(|(_, _, dentry)| is_due(dentry))
         {
             let staged = run.tables.row(&key::install::name(run.source, parent.count(), &name));
-            let target = staged.and_then(|record| parse(run.tables, record)).and_then(|(_, _, target)| target);
+            let target =
+                staged.and_then(|record| parse(run.tables, record)).and_then(|(_, _, target)| target);
             remove_unless(run, parent, &name, dentry, target);
         }
         Ok(())

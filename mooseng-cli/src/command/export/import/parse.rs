@@ -322,7 +322,8 @@ fn items(words: &[&str]) -> Vec<String> {
     for word in words {
         for (position, item) in word.split(',').enumerate().filter(|(_, item)| !item.is_empty()) {
             let continues = |last: &&mut String| {
-                position == 0 && (item.starts_with(['=', ':']) || last.ends_with(['=', ':']) && !is_flag(item))
+                position == 0
+                    && (item.starts_with(['=', ':']) || last.ends_with(['=', ':']) && !is_flag(item))
             };
             match items.last_mut().filter(continues) {
                 Some(last) => last.push_str(item),

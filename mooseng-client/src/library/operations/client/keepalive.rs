@@ -196,7 +196,8 @@ impl KeepAlive<'_> {
         let for_job = Arc::clone(client);
         let failed = Arc::clone(&self.revalidation_failed);
         let revalidate = move || {
-            let is_same_epoch = || for_job.meta_cache.are_leased() && for_job.meta_cache.enter().epoch() == epoch;
+            let is_same_epoch =
+                || for_job.meta_cache.are_leased() && for_job.meta_cache.enter().epoch() == epoch;
             let mut loaded = open.into_iter().filter_map(|inode| for_job.inodes.get(inode));
             if !loaded.all(|inode| is_same_epoch() && for_job.attrs.revalidate(&inode)) {
                 failed.store(true, Ordering::Release);

@@ -159,7 +159,9 @@ impl WriteLease {
             _ => false,
         };
         let may_give_up_shard = self.given_up.len() < usize::from(code.parity());
-        if is_transient && !(self.failures.grace_is_over(server, cause, now, self.timers) && may_give_up_shard) {
+        if is_transient
+            && !(self.failures.grace_is_over(server, cause, now, self.timers) && may_give_up_shard)
+        {
             FaultOutcome::Again
         } else if may_give_up_shard {
             self.given_up.insert(server);
