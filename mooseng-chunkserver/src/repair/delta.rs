@@ -140,8 +140,7 @@ impl Delta {
 
     /// Returns where this phase reads a section, if it does.
     fn place_of(&self, section: &Section) -> Option<Place> {
-        // `attempts` counts the attempts that are left, so a replica with none has been given up.
-        let base = section.base.filter(|place| self.replicas[place.replica].attempts > 0);
+        let base = section.base.filter(|place| self.replicas[place.replica].attempts_left > 0);
         match self.phase {
             Phase::SourceDigests => section.source,
             // Zeros in the source are a change if the base has data there.
@@ -308,7 +307,7 @@ impl Delta {
         }
         // After progress even the same server gets another attempt, because a slow link may break a connection.
         let replica = &mut self.replicas[step.replica];
-        replica.attempts = replica.addresses.len() + 1;
+        replica.attempts_left = replica.addresses.len() + 1;
         self.advance();
         true
     }
@@ -375,8 +374,8 @@ impl Delta {
     pub(crate) fn failed(&mut self) -> bool {
         let Some(step) = self.steps.front() else { return false };
         let replica = &mut self.replicas[step.replica];
-        replica.attempts = replica.attempts.saturating_sub(1);
-        if replica.attempts > 0 {
+        replica.attempts_left = replica.attempts_left.saturating_sub(1);
+        if replica.attempts_left > 0 {
             replica.addresses.rotate_left(1);
             return true;
         }

@@ -15,14 +15,14 @@ pub(super) struct Replica {
     /// The servers that have it. The first is read.
     pub(super) addresses: Vec<String>,
     /// It is given up after this many more failures.
-    pub(super) attempts: usize,
+    pub(super) attempts_left: usize,
     /// It must have this length. Beyond its end it reads as zeros.
     pub(super) length_min: u32,
 }
 
 impl Replica {
     fn new(id: ReplicaId, version: u32, token: &Bytes, addresses: Vec<String>) -> Self {
-        Self { id, version, token: token.clone(), attempts: addresses.len(), addresses, length_min: 0 }
+        Self { id, version, token: token.clone(), attempts_left: addresses.len(), addresses, length_min: 0 }
     }
 }
 
