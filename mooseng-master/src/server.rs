@@ -119,7 +119,7 @@ pub struct Server {
     listener: Listener,
     connections: Connections,
     security: Security,
-    heartbeat_thread: HeartbeatThread,
+    heartbeats: HeartbeatThread,
     network: Network,
     remembered: SavedAddresses,
     /// Until when clients wait for a lease after a long turn.
@@ -226,13 +226,7 @@ impl Server {
         Ok(Self {
             gateway: Gateway::new(relay),
             network: Network::start(to_peer, threads, &inbox)?,
-            heartbeat_thread: HeartbeatThread::start(
-                threads,
-                Arc::clone(&clock),
-                peers,
-                &poll,
-                config.heartbeat,
-            )?,
+            heartbeats: HeartbeatThread::start(threads, Arc::clone(&clock), peers, &poll, config.heartbeat)?,
             metrics,
             monitor: Arc::new(monitor),
             core,

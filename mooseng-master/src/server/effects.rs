@@ -32,15 +32,15 @@ impl Server {
                 Effect::Desk(effect) => self.perform_for_service(effect),
                 Effect::Send(to, batch) => {
                     for frame in &wire::frames(batch) {
-                        self.heartbeat_thread.peers().send(to, frame);
+                        self.heartbeats.peers().send(to, frame);
                     }
                 }
                 // The queue holds one item per cell, and a cell submits one at a time.
                 Effect::Store(cell, effect) => drop(self.stores.send((cell, effect))),
-                Effect::Link(masters) => self.heartbeat_thread.peers().relink(&masters, self.poll.registry()),
+                Effect::Link(masters) => self.heartbeats.peers().relink(&masters, self.poll.registry()),
             }
         }
-        self.heartbeat_thread.peers().flush(self.poll.registry());
+        self.heartbeats.peers().flush(self.poll.registry());
         let broken = self.connections.flush(self.poll.registry());
         for token in broken {
             self.close(token);

@@ -126,7 +126,7 @@ impl Server {
             return;
         }
         self.security.swept = generation;
-        self.heartbeat_thread.peers().sweep(&node, self.poll.registry());
+        self.heartbeats.peers().sweep(&node, self.poll.registry());
         let refused = self.connections.no_longer_admitted(&node);
         if let Some((_, example)) = refused.first() {
             let closed = refused.len();

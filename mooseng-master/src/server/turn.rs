@@ -32,7 +32,7 @@ impl Server {
         let now = self.now();
         self.take_inbox(now)?;
         self.follow_peers(now);
-        self.heartbeat_thread.publish(now.mono, self.core.groups());
+        self.heartbeats.publish(now.mono, self.core.groups());
         self.as_other_work(|server| server.serve_lane(Lane::Servers));
         self.tick_if_due();
         if !self.holds_clients() {
@@ -121,7 +121,7 @@ impl Server {
             _ => {}
         }
         let woken = self.clock.monotonic();
-        let mut peers = self.heartbeat_thread.peers();
+        let mut peers = self.heartbeats.peers();
         for event in events.iter() {
             match event.token() {
                 LISTENER => self.listener.wake(),
@@ -148,7 +148,7 @@ impl Server {
     /// Dials the other masters, and tells the core of new and lost links.
     fn follow_peers(&mut self, now: Now) {
         let rtt = self.peer_rtt();
-        let mut peers = self.heartbeat_thread.peers();
+        let mut peers = self.heartbeats.peers();
         let hellos = peers.take_hellos();
         let answered = peers.probe(&self.core.groups().root().probes(), self.poll.registry());
         peers.set_rtt(rtt);

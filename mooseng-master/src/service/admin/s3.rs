@@ -80,7 +80,7 @@ pub(crate) fn dispatch(
     }
 }
 
-/// Builds the key that a request asks for. Its `since` is a placeholder for the number of the policy that will add it.
+/// Builds the key that a request asks for. Its `since` is a provisional value for the number of the policy that will add it.
 fn plan(state: &MetaState, now: Now, request: &pb::CreateS3KeyRequest) -> Result<S3Key, CallError> {
     let find = || {
         Export::check_name(&request.export).or_else(|error| rejected(error.to_string()))?;
