@@ -8,7 +8,6 @@ use mooseng_types::metrics::{Counter, Histogram, Samples};
 use parking_lot::Mutex;
 
 mooseng_types::define_metrics! {
-    METRICS:
     RESPONSES = Counter "mooseng_s3_responses_total" [status] "Responses, by HTTP status.";
     DURATION = Histogram "mooseng_s3_operation_duration_seconds" [operation] "The time until a response begins.";
     BYTES = Counter "mooseng_s3_bytes_total" [direction] "The content that clients have `read` and `written`.";
@@ -47,14 +46,5 @@ impl Metrics {
         samples.set(&RUNNING, &[], running);
         samples.set(&CONNECTIONS, &[], connections);
         samples.set(&UNLOGGED, &[], self.unlogged.get());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn manual_names_every_metric() {
-        let manual = std::fs::read_to_string("../docs/s3.md").unwrap();
-        assert!(super::METRICS.iter().all(|metric| manual.contains(metric.name)));
     }
 }

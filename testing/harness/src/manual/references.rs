@@ -81,7 +81,8 @@ fn settings() -> Table {
     let mut rows = vec![setting_row(&S3_OPEN_SECRETS, S3_OPEN_SECRETS_DEFAULT)];
     rows.extend(SETTINGS.iter().map(|setting| setting_row(setting, Tuning::DEFAULT)));
     rows.extend(BACKUP_SETTINGS.iter().map(|setting| setting_row(setting, BackupPolicy::default())));
-    rows.sort();
+    // Without the quotation marks, `backup` precedes `backup_copies`.
+    rows.sort_by_key(|row| row.replace('`', ""));
     let text = format!("| setting | default | values | meaning |\n|---|---|---|---|\n{}", rows.concat());
     Table { page: "docs/config.md", heading: "## Cluster settings", text }
 }

@@ -13,15 +13,16 @@ use crate::sources;
 const PAGE: &str = "docs/metrics.md";
 const MACRO: &str = "mooseng_types::define_metrics! {";
 
-/// The files that define metrics, each with its heading in the page.
-const DEFINITIONS: [(&str, &str); 7] = [
-    ("mooseng-env/src/metrics/process.rs", "### Process metrics"),
-    ("mooseng-protocol/src/rpc_metrics/export.rs", "### Request metrics"),
-    ("mooseng-master/src/server/metrics.rs", "### Master metrics"),
-    ("mooseng-master/src/server/metrics/cluster.rs", "### Cluster metrics"),
-    ("mooseng-master/src/server/metrics/cells.rs", "### Cell metrics"),
-    ("mooseng-chunkserver/src/runtime/metrics.rs", "### Chunkserver metrics"),
-    ("mooseng-client/src/mount/metrics.rs", "### Mount metrics"),
+/// The files that define metrics, each with the page and the heading of its table.
+const DEFINITIONS: [(&str, &str, &str); 8] = [
+    ("mooseng-env/src/metrics/process.rs", PAGE, "### Process metrics"),
+    ("mooseng-protocol/src/rpc_metrics/export.rs", PAGE, "### Request metrics"),
+    ("mooseng-master/src/server/metrics.rs", PAGE, "### Master metrics"),
+    ("mooseng-master/src/server/metrics/cluster.rs", PAGE, "### Cluster metrics"),
+    ("mooseng-master/src/server/metrics/cells.rs", PAGE, "### Cell metrics"),
+    ("mooseng-chunkserver/src/runtime/metrics.rs", PAGE, "### Chunkserver metrics"),
+    ("mooseng-client/src/mount/metrics.rs", PAGE, "### Mount metrics"),
+    ("mooseng-s3/src/metrics.rs", "docs/s3.md", "## Metrics"),
 ];
 
 pub(super) fn tables(root: &Path) -> Result<Vec<Table>> {
@@ -34,10 +35,11 @@ pub(super) fn tables(root: &Path) -> Result<Vec<Table>> {
         let Some(text) = table(&source).with_context(|| format!("read the metrics of {path}"))? else {
             continue;
         };
-        let (_, heading) = DEFINITIONS.into_iter().find(|(file, _)| file == path).with_context(|| {
-            format!("{path} defines metrics: give it a heading in {} and {PAGE}", file!())
-        })?;
-        tables.push(Table { page: PAGE, heading, text });
+        let (_, page, heading) =
+            DEFINITIONS.into_iter().find(|(file, ..)| file == path).with_context(|| {
+                format!("{path} defines metrics: give it a heading in {} and {PAGE}", file!())
+            })?;
+        tables.push(Table { page, heading, text });
     }
     ensure!(tables.len() == DEFINITIONS.len(), "a file in {} defines no metrics", file!());
     Ok(tables)
