@@ -69,7 +69,9 @@ impl Writer {
         while let Ok(first) = entries.recv() {
             let batch: Vec<_> = [first].into_iter().chain(entries.try_iter().take(QUEUE_MAX)).collect();
             let written = self.write(batch.iter().flatten());
-            if let (Err(error), false) = (&written, has_failed) {
+            if let Err(error) = &written
+                && !has_failed
+            {
                 tracing::warn!(%error, "failed to write the access log; entries are lost until that succeeds");
             }
             has_failed = written.is_err();

@@ -16,8 +16,10 @@ use crate::output;
 /// Levels of directories below a disk's root; more than a chunkserver creates.
 const DEPTH_MAX: u32 = 8;
 
-/// Gives a new or used disk to the chunkserver's user, whose number may differ after a reinstallation. The root
-/// changes last, so that an interrupted call is repeated.
+/// Gives a new or used disk to the chunkserver's user, whose number may differ after a reinstallation.
+///
+/// The top directory belongs to the superuser while the files change hands, and goes to `user` last. After an
+/// interruption it therefore still has another owner, and the next call starts again.
 pub(crate) fn hand_over(root: &Path, user: Option<Owner>) -> anyhow::Result<()> {
     let is_foreign = |user: &Owner| {
         [root, &root.join("identity")]

@@ -1,4 +1,6 @@
-//! The tools for goals, classes and trash times. Each changes one part of the name of an object's derived class.
+//! The tools for goals, classes and trash times. MooseFS sets these separately, but here one storage class
+//! holds both. Each tool therefore changes one half of a class name such as `3.trash-24h`: the base (three copies) or the
+//! trash time. The masters create a class with such a name on its first use.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -44,8 +46,11 @@ impl Property {
 
     /// The default class counts as its number of copies.
     fn of(self, class: &pb::GetOriginalReply) -> Value {
-        match derived::split(&class.class).0 {
-            _ if self == Self::TrashTime => Value::Number(class.trash_retention_s),
+        if self == Self::TrashTime {
+            return Value::Number(class.trash_retention_s);
+        }
+        let (base, _trash_time) = derived::split(&class.class);
+        match base {
             "default" if derived::copies(&class.keep).is_some() => Value::of_class(&class.keep),
             base => Value::of_class(base),
         }
@@ -68,6 +73,10 @@ fn class_of(object: &Object) -> Result<pb::GetOriginalReply> {
     })
 }
 
+fn is_invalid_class(error: &anyhow::Error) -> bool {
+    error.downcast_ref().and_then(Errno::from_io_error) == Some(Errno::INVAL)
+}
+
 /// Counts the results of `act` for the files and directories in a tree.
 fn tally<K: Ord + Send>(
     call: &Call<'_>,
@@ -83,20 +92,19 @@ fn tally<K: Ord + Send>(
             .filter(|object| object.stat.is_file() || object.stat.is_dir())
             .partition(|object| object.stat.is_file() && object.stat.nlink() > 1);
         for result in in_parallel(&single, &act).into_iter().chain(linked.into_iter().map(&act)) {
-            // The masters refuse the class, whatever the object.
-            if result
-                .as_ref()
-                .is_err_and(|error| error.downcast_ref().and_then(Errno::from_io_error) == Some(Errno::INVAL))
-            {
-                return result.map(drop);
-            }
-            if let Some(key) = skipped.filter(result)? {
+            let key = match result {
+                // Every other object would fail in the same way, so the walk ends.
+                Err(error) if is_invalid_class(&error) => return Err(error),
+                result => skipped.filter(result)?,
+            };
+            if let Some(key) = key {
                 *counts.entry(key).or_default() += 1;
             }
         }
         Ok(())
     })?;
-    skipped.require_none().map(|()| counts)
+    skipped.require_none()?;
+    Ok(counts)
 }
 
 pub(super) fn get(call: &Call<'_>, property: Property) -> Result<ExitCode> {
@@ -142,13 +150,31 @@ struct Change {
     only_if: Option<Ordering>,
 }
 
+/// Splits a trailing `+` or `-` from a number.
+fn split_sign(typed: &str) -> (&str, Option<Ordering>) {
+    if let Some(number) = typed.strip_suffix('+') {
+        (number, Some(Ordering::Greater))
+    } else if let Some(number) = typed.strip_suffix('-') {
+        (number, Some(Ordering::Less))
+    } else {
+        (typed, None)
+    }
+}
+
+/// Parses a plain number of seconds, or a time with a unit.
+fn parse_seconds(text: &str) -> Option<u32> {
+    if let Ok(seconds) = text.parse() {
+        return Some(seconds);
+    }
+    let time = mooseng_types::time::parse(text).ok()?;
+    time.as_secs().try_into().ok()
+}
+
 impl Change {
     fn parse(property: Property, typed: &str) -> Result<Self> {
-        let signs = [('+', Ordering::Greater), ('-', Ordering::Less)];
-        let signed = signs.iter().find_map(|(sign, order)| Some((typed.strip_suffix(*sign)?, Some(*order))));
-        let (text, only_if) = match signed {
-            Some(signed) if property != Property::Class => signed,
-            _ => (typed, None),
+        let (text, only_if) = match property {
+            Property::Class => (typed, None),
+            Property::Goal | Property::TrashTime => split_sign(typed),
         };
         let (value, echo) = match property {
             Property::Class => (Value::of_class(text), format!(" storage class: '{text}'")),
@@ -160,13 +186,10 @@ impl Change {
                 bail!("a goal is a number from 1 to 9")
             }
             Property::TrashTime => {
-                let seconds = text
-                    .parse::<u32>()
-                    .ok()
-                    .or_else(|| mooseng_types::time::parse(text).ok()?.as_secs().try_into().ok());
-                let rounded = seconds.and_then(|seconds| seconds.checked_next_multiple_of(HOUR_S));
-                let (seconds, rounded) =
-                    seconds.zip(rounded).context("a trash time is a number of seconds, up to 136 years")?;
+                const EXPECTED: &str = "a trash time is a number of seconds, up to 136 years";
+                let seconds = parse_seconds(text).context(EXPECTED)?;
+                // The class gets whole hours, but the tool prints the time that was asked for.
+                let rounded = seconds.checked_next_multiple_of(HOUR_S).context(EXPECTED)?;
                 (Value::Number(rounded), format!(" {seconds}"))
             }
         };
@@ -188,19 +211,24 @@ impl Change {
         }
         let name = match &self.value {
             Value::Number(seconds) if self.property == Property::TrashTime => {
-                derived::name(derived::split(&class.class).0, *seconds)
+                let (base, _trash_time) = derived::split(&class.class);
+                derived::name(base, *seconds)
             }
             Value::Number(goal) => derived::name(&goal.to_string(), class.trash_retention_s),
-            Value::Name(base) => require(ClassName::parse(base).is_ok(), Errno::INVAL)
-                .map(|()| derived::name(base, class.trash_retention_s))?,
+            Value::Name(base) => {
+                require(ClassName::parse(base).is_ok(), Errno::INVAL)?;
+                derived::name(base, class.trash_retention_s)
+            }
         };
-        let set = call.access.set_class(object, &name, false);
-        require(
-            !set.as_ref()
-                .is_err_and(|error| error.root_cause().to_string().starts_with("no class is called")),
-            Errno::INVAL,
-        )?;
-        Ok(if set? > 0 { Outcome::Changed } else { Outcome::Unchanged })
+        match call.access.set_class(object, &name, false) {
+            Ok(0) => Ok(Outcome::Unchanged),
+            Ok(_) => Ok(Outcome::Changed),
+            // The masters' refusal has no code, so only its text tells that the class is unknown.
+            Err(error) if error.root_cause().to_string().starts_with("no class is called") => {
+                Err(std::io::Error::from(Errno::INVAL).into())
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -26,7 +26,11 @@ pub(super) struct Found {
     pub(super) closed: Vec<CellId>,
 }
 
-/// Lists the directories of the cells that follow the map of `root`, and empties the log of those that are out of service.
+/// Sorts the cells of the map in `root` by the state of their directories. Cells that only the `cells` setting names are
+/// left out.
+///
+/// A cell without a directory, or with the marker file in it, does not run. Its log is emptied, because it would keep the
+/// segments that all cells share from being deleted.
 pub(super) fn find(
     place: &StorePlace,
     root: &MetaState,
@@ -50,6 +54,7 @@ pub(super) fn find(
         }
         let log = recovered.remove(&cell);
         let has_entries = log.as_ref().is_some_and(|log| log.purged.0 > 0 || !log.entries.is_empty());
+        // The directory has been lost, and only the administrator may decide to give up the replica.
         if has_entries && !has_dir && !was_removed {
             bail!(
                 "the log has entries of {cell}, but {} is missing: restore it, or create the file {} to give up this master's replica of the cell",
@@ -57,6 +62,7 @@ pub(super) fn find(
                 marker.display()
             );
         }
+        // An empty log still holds a term and a vote, which a removed cell no longer needs.
         if has_entries || (was_removed && log.is_some()) {
             segments.reset(cell, was_removed).with_context(|| format!("empty the log of {cell}"))?;
         }

@@ -63,15 +63,18 @@ impl Moves {
         let (mut leaving, staying): (Vec<ServerId>, Vec<ServerId>) =
             listed.iter().partition(|server| leaves(server));
         let only_matching = leaving.is_empty();
-        let can_be_wrong = goals.iter().any(has_rules);
+        let has_placement_rules = goals.iter().any(has_rules);
+        let has_surplus = goals.iter().all(|goal| listed.len() > goal.copies().len());
         // `counted` are the staying copies that serve the goals. The rest are spare, and as many of those leave as can
         // be replaced by a copy on a matching server.
         let mut counted = staying.clone();
-        if can_be_wrong || goals.iter().all(|goal| listed.len() > goal.copies().len()) {
+        if has_placement_rules || has_surplus {
             counted = needed(goals, &staying, registry);
         }
         let mut replaceable = 0;
-        if can_be_wrong && counted.len() < staying.len() {
+        if has_placement_rules && counted.len() < staying.len() {
+            // A copy is misplaced. Count again as if the other servers had the copies that the goals lack, because a copy
+            // that counts now may occupy the only rack or host that one of those could use.
             let others = registry.iter().map(|(server, _)| server);
             let others: Vec<ServerId> = others
                 .filter(|other| !listed.contains(other) && mode(other) == Some(ServerMode::Normal))
@@ -157,7 +160,8 @@ pub(crate) fn copies_wanted(
             .collect();
         completed(goals, &useful(goals, &staying, &others, registry), &others, registry)
     };
-    // The other goals' copies stand in for those that no server matches, unless the goal is strict.
+    // If no server matches a copy of a goal, another goal's copy stands in for it. A strict goal accepts no stand-in, so
+    // its unmatched copies stay wanted and the chunk stays short of them.
     let strict = goals.iter().filter(|goal| goal.strictness() == Some(Strictness::Strict));
     let impossible = strict.map(|goal| lacking(goal, &servers, registry)).max().unwrap_or(0);
     (servers.len() + impossible).clamp(most, COMBINED_MAX)

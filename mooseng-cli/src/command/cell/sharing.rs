@@ -40,9 +40,13 @@ fn age(ms: u64) -> String {
 impl Sharing {
     /// Returns `None` for a cell that is not shared.
     pub(super) fn of(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Self> {
-        map.junctions
+        let is_shared = map
+            .junctions
             .iter()
-            .find(|junction| junction.id == cell.junction && junction.kind() == pb::JunctionKind::Shared)?;
+            .any(|junction| junction.id == cell.junction && junction.kind() == pb::JunctionKind::Shared);
+        if !is_shared {
+            return None;
+        }
         let source = |status: &pb::SourceStatus| {
             Some(Source {
                 cell: status.source,
@@ -65,6 +69,7 @@ impl Sharing {
             None => "unknown",
             Some(role) if role.stage() != pb::RoleStage::Steady => "leaving",
             Some(role) if !role.has_data => "joining",
+            // Missing data matters more than a failed round.
             Some(_) if data.is_lacking() => data.state(),
             Some(_) if sources.iter().any(|source| source.last_error.is_some()) => "failing",
             Some(_) => data.state(),
@@ -83,7 +88,9 @@ impl Sharing {
     /// Formats the age of the oldest recovery point, and the state unless it is `ok`.
     pub(super) fn describe(&self) -> String {
         let ages: Option<Vec<_>> = self.sources.iter().map(|source| source.recovery_point_age_ms).collect();
-        let behind = ages.into_iter().flatten().max().map(|ms| format!(" {} behind", age(ms)));
+        // There is no age until every peer has had its first round.
+        let oldest = ages.and_then(|ages| ages.into_iter().max());
+        let behind = oldest.map(|ms| format!(" {} behind", age(ms)));
         let state = (self.state != "ok").then(|| format!(" ({})", self.state));
         format!("shared{}{}", behind.unwrap_or_default(), state.unwrap_or_default())
     }

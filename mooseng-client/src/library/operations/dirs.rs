@@ -125,7 +125,8 @@ impl Directories {
         plus: bool,
     ) -> Result<FetchedPage> {
         let requested_at = self.meta_cache.stamp();
-        // The C library takes `ENOENT` for the end of the listing.
+        // The C library takes `ENOENT` for the end of the listing, so a removed snapshot would look like a short directory.
+        // It must fail with `ESTALE`.
         let page = self
             .masters
             .namespace()
@@ -148,9 +149,11 @@ impl Directories {
         let Some((mut page, stamps)) = known else {
             return self.fetch_page(inode, cookie, entries_max, plus);
         };
+        // Each cached entry has the stamp of the request that fetched it. Add what this client has written or learned since.
         for (entry, stamp) in page.entries.iter_mut().zip(&stamps) {
             entry.attr = entry.attr.map(|attr| self.inodes.visible(attr, *stamp));
         }
+        // The page is as old as its oldest entry.
         let stamp = stamps.into_iter().fold(requested_at.stamp, u64::min);
         Ok(FetchedPage { page, requested_at: RequestStamp { stamp, ..requested_at }, origin: Origin::Cache })
     }

@@ -91,20 +91,24 @@ impl DelegatedOp {
         matches!(self.what, OpKind::Set { takes_rights_away: true, .. })
     }
 
-    /// Whether the operation must follow the contents of the files that were closed before it.
+    /// Whether the operation must follow the contents of the files that were closed before it. Otherwise a crash could keep
+    /// the rename of a new file over an old one, or the removal of the old one, and lose the new content.
     pub(crate) fn follows_contents(&self) -> bool {
         matches!(self.what, OpKind::Move { .. } | OpKind::Remove { is_directory: false, .. })
     }
 
     /// Returns an upper bound on its size in a log entry.
     pub(crate) fn logged_bytes(&self) -> usize {
+        /// Covers all fields but the names and the link target.
+        const FIXED_BYTES: usize = 128;
         let length = |place: &EntryName| place.1.as_bytes().len();
-        128 + match &self.what {
-            OpKind::Make { place, node, .. } => length(place) + node.target.len(),
-            OpKind::Remove { place, .. } => length(place),
-            OpKind::Move { from, to, .. } => length(from) + length(to),
-            OpKind::Set { .. } => 0,
-        }
+        FIXED_BYTES
+            + match &self.what {
+                OpKind::Make { place, node, .. } => length(place) + node.target.len(),
+                OpKind::Remove { place, .. } => length(place),
+                OpKind::Move { from, to, .. } => length(from) + length(to),
+                OpKind::Set { .. } => 0,
+            }
     }
 
     /// Whether the operation changes this object.

@@ -46,10 +46,13 @@ pub(crate) fn page(
         pb::RestoreList::Changed => changed(state, InodeId::from_raw(request.after)),
         pb::RestoreList::Unknown => unknown(registry, ledger, ChunkId::from_raw(request.after)),
     };
+    // A server is absent until it is up and has reported all its copies.
     let absent = || registry.iter().filter(|(id, _)| ledger.availabilities.of(*id) != Availability::Serving);
     let awaits_server = absent().any(|(id, server)| {
-        let is_excused = matches!(server.mode, ServerMode::Maintenance { .. });
-        server.is_up(now) || (!is_excused && ledger.availabilities.of(id) != Availability::Gone)
+        let is_still_reporting = server.is_up(now);
+        let is_in_maintenance = matches!(server.mode, ServerMode::Maintenance { .. });
+        let may_return_soon = !is_in_maintenance && ledger.availabilities.of(id) != Availability::Gone;
+        is_still_reporting || may_return_soon
     });
     respond(&RestoreReportReply {
         was_restored: state.timelines().was_restored(),
@@ -71,7 +74,8 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
     for (chunk, cursor) in unfinished.into_iter().chain(later) {
         let Some(row) = state.chunk(chunk) else { continue };
         // The client remembers only the files marked `may_repeat`, to drop their duplicates. A file can appear again if
-        // it has several chunks or shares one, or if it is among the changed files.
+        // it has several chunks or shares one, if it has a patch and the chunk below that patch, or if it is among the
+        // changed files.
         let may_repeat = row.is_shared()
             || state.namespace().attributes(row.inode).is_ok_and(|file| file.size > CHUNK_SIZE)
             || row.below.is_some()
@@ -92,12 +96,14 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
 /// Lists the files after `after` whose changes the latest restore has lost from the metadata.
 fn changed(state: &MetaState, after: InodeId) -> RestoreReportReply {
     let mut page = RestoreReportReply::default();
-    for (count, (inode, is_latest)) in (1..).zip(state.timelines().changed_files(after, PAGE_MAX)) {
+    let mut scanned = 0;
+    for (inode, is_latest) in state.timelines().changed_files(after, PAGE_MAX) {
+        scanned += 1;
         if is_latest {
             let files = std::iter::once(inode).chain(state.shared_chunks().dependent_versions(inode));
             page.files.extend(files.map(|inode| pb::RestoredFile { inode: inode.raw(), may_repeat: false }));
         }
-        if page.files.len().max(count) >= PAGE_MAX {
+        if page.files.len() >= PAGE_MAX || scanned >= PAGE_MAX {
             page.next = inode.raw();
             break;
         }
@@ -124,6 +130,7 @@ fn unknown(registry: &Registry, ledger: &Ledger, after: ChunkId) -> RestoreRepor
     RestoreReportReply {
         sampled_chunks: chunks.len() as u64,
         sample: chunks.iter().flat_map(copies).collect(),
+        // Only a full page has a successor.
         next: chunks.get(limit - 1).map_or(0, |last| last.raw()),
         ..Default::default()
     }
