@@ -166,7 +166,8 @@ impl Layout {
         if let Some(regions) = &regions {
             regions.check(masters, chunkservers)?;
         }
-        // The nodes of each kind take the regions in turn.
+        // The nodes of each kind take the regions in turn. Counted from `base`, the masters' ports start at 0, and the
+        // chunkservers' at 20, after the proxy's.
         let node = |kind: &str, number: u64, sites: Option<u8>, port: u64| {
             let region = sites.map(|count| ((number - 1) % u64::from(count)) as u8 + 1);
             let host = region.map_or(Ipv4Addr::LOCALHOST, Route::region_address);
@@ -187,7 +188,8 @@ impl Layout {
             "{} holds a cluster but no {LAYOUT_FILE}: restore that file, or use another --data",
             data.display()
         );
-        // An existing key may be in use elsewhere. An empty file is left from an interrupted first start.
+        // An existing key may be in use elsewhere, so it is kept. An empty file is left from an interrupted first
+        // start, and is replaced.
         if !fs::metadata(data.join(CLUSTER_KEY)).is_ok_and(|key| key.len() > 0) {
             save(&Secret::take(&mut nonce()), &data.join(CLUSTER_KEY))?;
         }
@@ -374,7 +376,7 @@ fn set_rtt(path: &Path, rtt_ms: u32) -> anyhow::Result<()> {
     let mut text = mooseng_env::text::read(path, FILE_BYTES_MAX).unwrap_or_default();
     let Ok(existing) = config::parse::<Existing>(&text) else { return Ok(()) };
     let span = existing.rtt_max_ms.span();
-    // A quoted value may belong to a key without a unit.
+    // The key may be written without its unit, as in `rtt_max = "50ms"`, so a quoted value keeps a unit.
     let is_quoted = text[span.clone()].starts_with(['"', '\'']);
     text.replace_range(span, &if is_quoted { format!("\"{rtt_ms}ms\"") } else { rtt_ms.to_string() });
     write(path, &text)

@@ -111,6 +111,7 @@ fn read(masters: &Masters, mut after: u64, allow_stale: bool) -> anyhow::Result<
                 page.first - after - 1
             ));
         }
+        // `page.first` and `page.last` bound the whole log. Another page is due if this one advanced, but not that far.
         let end = page.events.last().map(|event| event.number).filter(|end| *end > after);
         events.extend(page.events.into_iter().map(Event::from));
         match end {

@@ -132,7 +132,8 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
         membership.detours.clone_from(&token.masters);
         membership.detours.retain(|address| grant.masters.iter().all(|master| master.address != *address));
     }
-    // Masters of a release without certificates send no policy. Otherwise only a master stores shared keys.
+    // Masters of a release without certificates send no policy, and every machine then needs the shared keys. With
+    // certificates, only a master stores them.
     if grant.policy.is_none() || roles.has(Role::Master) {
         let key = |bytes: &[u8]| <[u8; 32]>::try_from(bytes).context("the grant lacks a key");
         let cluster_key = roles.needs_cluster_key().then(|| key(&grant.cluster_key)).transpose()?;
@@ -145,7 +146,8 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
     let master = master_addresses(&grant.masters, &membership.detours);
     let own = Target { master, data: None, key_file: None, cell: None, ..target.clone() };
     let start = || args.node.start(&machine, &node, &admin::masters(&own)?);
-    let mut daemons = roles.needs_cluster_key().then(start).transpose()?.unwrap_or_default();
+    let runs_daemons = roles.needs_cluster_key();
+    let mut daemons = runs_daemons.then(start).transpose()?.unwrap_or_default();
     if let Some(location) = &s3 {
         daemons.push(args.node.start_gateway(
             &machine,
@@ -168,7 +170,7 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
     Ok(())
 }
 
-/// A new master's machine admits it as an administrator.
+/// Fails if this machine could not act as an administrator, which it must do to add its new master to the group.
 fn check_can_admit(target: &Target, machine: &Machine, grant: &pb::JoinGrant) -> anyhow::Result<()> {
     let is_revoked =
         grant.policy.iter().flat_map(|policy| policy.revoked_keys()).any(|key| key == pb::SharedKey::Admin);
@@ -307,6 +309,7 @@ fn request_grant(
         {
             addresses.push(leader.clone());
         }
+        // Every master is tried at least once, even if that takes longer than the timeout.
         if clock.monotonic() > LEADER_TIMEOUT && turn >= addresses.len() {
             let why = anyhow::Error::from(error);
             output::note(&format!("the last attempt failed: {why:#}"));

@@ -37,6 +37,7 @@ fn check_operand(path: &Path, local: Option<&Object>) -> Result<()> {
     let last = path.as_os_str().as_bytes().rsplit(|byte| *byte == b'/').find(|name| !name.is_empty());
     let is_root = paths::rooted(path).is_some_and(|rooted| rooted.parent().is_none());
     ensure!(!matches!(last, None | Some(b"." | b"..")) && !is_root, "give the directory's own name");
+    // `components` drops a trailing slash, with which the kernel would follow the link.
     let is_link = local.is_some_and(|local| local.path.components().as_path().is_symlink());
     ensure!(!(is_link && has_slash(path)), "it is a symbolic link: omit the slash to remove the link");
     Ok(())
@@ -56,6 +57,7 @@ pub(crate) fn run(target: &Target, args: &RemoveArgs) -> Result<ExitCode> {
         Some(object) => mooseng_tree::remove_tree(&object.path, &terminal),
         None => {
             let (masters, path) = Cells::open(target)?.place(&args.path)?;
+            // A trailing slash demands a directory, and this request fails for anything else.
             if has_slash(&args.path) {
                 let request = pb::FindDirectoryRequest { path: path.clone().into() };
                 admin::call_leader(&masters, &request).with_context(|| shown.clone())?;

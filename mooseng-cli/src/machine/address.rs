@@ -50,6 +50,7 @@ fn choose(ipv4: Candidates, ipv6_addresses: &str, ipv6_routes: &str) -> anyhow::
     let is_on_ipv6_network = !ipv4.has_default_route && ipv6.has_default_route && !ipv6.all.is_empty();
     let family = if ipv4.all.is_empty() || is_on_ipv6_network { ipv6 } else { ipv4 };
     match (&family.all[..], &family.preferred[..]) {
+        // There is no candidate. If an IPv6 address was rejected, the error says why.
         ([], _) => {
             match assigned.iter().find_map(|entry| Some((entry.address, entry.reason_not_to_announce()?))) {
                 Some((address, flaw)) => {
@@ -90,7 +91,8 @@ pub(crate) fn in_cluster(masters: &[String], contacts: &[String]) -> anyhow::Res
             return without_port(ip);
         }
     }
-    // Debian maps a machine's own name to 127.0.1.1, but the other machines resolve it to its real address.
+    // A master's name may lead to this machine. Debian maps a machine's own name to 127.0.1.1, which the loop has
+    // rejected, but the other machines resolve it to its real address, so the name can be announced.
     if let Some(master) = own_among(&masters_parsed) {
         return Ok(master.with_port(0));
     }

@@ -93,7 +93,7 @@ impl Setup {
                 token_key: token_key.transpose().context("the grant lacks the token key")?,
             };
             let path = self.machine.configured_certificate(role)?;
-            // A chunkserver that has lost its data directory continues from its disks.
+            // A chunkserver that has lost its data directory can continue from its disks, so the directory is created.
             if let Some(dir) = path.parent()
                 && role == Role::Chunkserver
             {
@@ -127,13 +127,13 @@ impl Setup {
                 text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {}", output::path(&path)))?;
             let line =
                 format!("certificate_file = {}\n", Value::try_from(self.machine.certificate(Role::Client))?);
-            // A key after a table's header would belong to that table.
-            let comments: usize = old
+            // A key after a table's header would belong to that table, so the line goes right after the leading comments.
+            let comment_bytes: usize = old
                 .split_inclusive('\n')
                 .take_while(|line| line.starts_with('#') && line.ends_with('\n'))
                 .map(str::len)
                 .sum();
-            files::replace(&path, &format!("{}{line}{}", &old[..comments], &old[comments..]))?;
+            files::replace(&path, &format!("{}{line}{}", &old[..comment_bytes], &old[comment_bytes..]))?;
         }
         service::enable_renewal(&self.machine);
         Ok(())

@@ -11,7 +11,7 @@ use toml::Value;
 use super::location::{FurtherAddresses, Location};
 use super::master_list::{master_addresses, master_list};
 
-/// The keys that hold addresses, and their places.
+/// The keys that hold addresses. `Spanned` gives a value's *place*, its range of bytes in the text.
 #[derive(Deserialize)]
 struct Addresses {
     id: Option<u64>,
@@ -41,6 +41,7 @@ impl Location {
         let id = file.id.unwrap_or(1);
         let listen =
             Address::parse(file.listen.as_ref().map_or("127.0.0.1", |listen| listen.get_ref()), port)?;
+        // A master announces the address of its own entry in `peers`, if it has one.
         let own = file.peers.iter().flat_map(Spanned::get_ref).find(|peer| peer.id == id);
         let announced = match (own, file.advertise.filter(|advertise| !advertise.get_ref().is_empty())) {
             (Some(own), _) => Address::parse(own.address.get_ref(), port)?,

@@ -42,6 +42,7 @@ impl Setup {
     pub(crate) fn check_gateway(&self, location: &Location) -> Result<()> {
         let config = self.machine.daemon_config(GATEWAY);
         self.refuse_existing(std::slice::from_ref(&config), "it keeps its S3 gateway")?;
+        // Only a resumed set-up gets here with a configuration, and its gateway may already hold the port.
         if config.exists() {
             return Ok(());
         }
@@ -70,6 +71,7 @@ impl Setup {
 
     fn write_secret(&self, name: &str, text: &str) -> Result<PathBuf> {
         let path = self.gateway_file(name);
+        // `files::create` replaces no file, and fails if the old one could not be removed.
         fs::remove_file(&path).ok();
         files::create(&path, text, 0o600, gateway_user(&self.machine)).map(|()| path)
     }
@@ -129,8 +131,9 @@ impl Setup {
             // The interrupted run may have left a certificate, which `files::create` would not replace.
             fs::remove_file(path.with_extension("crt")).ok();
         }
-        (config.tls_certificate_file, config.tls_key_file) =
-            Some(self.write_https_certificate(&location.announced)?).unzip();
+        let (certificate_file, key_file) = self.write_https_certificate(&location.announced)?;
+        config.tls_certificate_file = Some(certificate_file);
+        config.tls_key_file = Some(key_file);
         let text = format!("# The manual's s3.md describes all keys.\n{}", toml::to_string(&config)?);
         files::create(&path, &text, 0o644, None).map(|()| config)
     }
@@ -160,8 +163,8 @@ impl Setup {
         let path = self.machine.daemon_config(GATEWAY);
         let config = Config::read(&path)?;
         let has_moved = machine.gateway_location()?.is_some_and(|old| old.announced != to.announced);
-        let own = (Some(path.with_extension("crt")), Some(self.gateway_file(HTTPS_KEY)));
-        if has_moved && (config.tls_certificate_file.clone(), config.tls_key_file) == own {
+        let self_signed_files = (Some(path.with_extension("crt")), Some(self.gateway_file(HTTPS_KEY)));
+        if has_moved && (config.tls_certificate_file.clone(), config.tls_key_file) == self_signed_files {
             fs::remove_file(path.with_extension("crt")).ok();
             self.write_https_certificate(&to.announced)?;
         } else if has_moved && config.tls_certificate_file.is_some() {

@@ -50,6 +50,7 @@ impl Location {
 
     /// Returns the location with other addresses.
     pub(crate) fn moved_to(&self, announced: Address, further: FurtherAddresses) -> anyhow::Result<Self> {
+        // The daemon may listen on another port than it announces. That stays so unless the announced port changes.
         let port =
             if announced.port() == self.announced.port() { self.listen.port() } else { announced.port() };
         let listen = listen_address(&announced, &further, Some(&self.listen), address::may_be_ipv6)?;

@@ -194,12 +194,15 @@ impl Service {
 /// Returns the process in the pid file, if it uses this configuration. Its pid may have been reused.
 fn started(pid_file: &Path, config: &Path) -> Option<Pid> {
     let pid = fs::read_to_string(pid_file).ok()?.trim().parse::<u32>().ok()?;
-    procfs::arguments(pid).iter().find(|word| *word == config.as_os_str())?;
+    let uses_config = procfs::arguments(pid).iter().any(|word| word == config.as_os_str());
+    if !uses_config {
+        return None;
+    }
     Pid::from_raw(pid.try_into().ok()?)
 }
 
-/// Whether a process is the daemon with this configuration. One that was started by hand has no pid file, and one in a
-/// container has another file at the same path.
+/// Whether a process is the daemon with this configuration. This finds one that was started by hand, and so has no pid
+/// file. A daemon in a container has another file at the same path, so the files are compared by device and inode.
 fn is_daemon(pid: Pid, role: &'static str, config: &Path) -> bool {
     let arguments = procfs::arguments(pid.as_raw_pid().cast_unsigned());
     let words: Vec<&str> = arguments.iter().map(|word| word.to_str().unwrap_or_default()).collect();
@@ -217,6 +220,7 @@ fn is_daemon(pid: Pid, role: &'static str, config: &Path) -> bool {
 /// Whether a process has released its files. Its parent may not have reaped it.
 fn has_exited(pid: Pid) -> bool {
     let process = pid.as_raw_pid().cast_unsigned();
+    // The state is `Z` (zombie) once the main thread has ended, but other threads may still hold the files.
     procfs::state(process).is_none_or(|state| state == 'Z' && procfs::threads(process).count() <= 1)
 }
 

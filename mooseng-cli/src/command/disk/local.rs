@@ -105,6 +105,7 @@ pub(super) fn retire(args: &RetireArgs) -> anyhow::Result<ExitCode> {
     let server = first.owner_of(&old)?;
     server.retire(&old, args.abandon)?;
     let host = HostConfig::read(&first.config)?;
+    // A further server leaves the configuration with its last disk, but runs until the process restarts.
     if host.servers().iter().all(|other| other.port_offset != server.port_offset) {
         let name = server.call(Action::List, &Request::default())?.name;
         output::note(&format!(
@@ -121,6 +122,7 @@ pub(super) fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
     let new = directory(args.new.as_ref().unwrap_or(&args.old.dir))?;
     let server = first.owner_of(&old)?;
     let is_in_use = server.find(&old)?.is_some_and(|disk| disk.is_in_service());
+    // A directory that still has a server's mark holds the old disk, so the disk has not been swapped.
     if new == old && is_in_use && local::owner_of(&[(&old).into()])?.is_some() {
         bail!(
             "{old} is in service: name the new disk's directory too, or run `mooseng disk retire {old}`, swap the disk and run `mooseng disk add {old}`"
@@ -252,6 +254,7 @@ impl LocalServer {
     fn add(&self, dir: &str, force: bool) -> anyhow::Result<Disk> {
         let path = Path::new(dir);
         let request = request_to_add(dir, force)?;
+        // The reply has this server's id. A disk that is marked with another id has belonged to another server.
         let uuid = self.call(Action::Check, &request)?.uuid;
         let is_foreign = local::owner_of(&[dir.into()])?.is_some_and(|(_, server)| uuid != server.bytes());
         if is_foreign {
@@ -268,7 +271,8 @@ impl LocalServer {
         if is_new && disk.is_none() {
             self.set_listed(dir, false)?;
         }
-        added.and_then(|_| disk.with_context(|| format!("{dir} was retired meanwhile")))
+        added?;
+        disk.with_context(|| format!("{dir} was retired meanwhile"))
     }
 
     fn retire(&self, dir: &str, abandon: bool) -> anyhow::Result<()> {
@@ -307,7 +311,7 @@ impl LocalServer {
         &self,
         edit: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
     ) -> anyhow::Result<bool> {
-        // Several disks may be replaced at once.
+        // Commands for several disks may run at once. The lock keeps one from overwriting another's edit.
         let lock = File::open(self.config.parent().unwrap_or(&self.config))?;
         lock.lock()?;
         let edited =

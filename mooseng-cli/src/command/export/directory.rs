@@ -69,13 +69,16 @@ pub(crate) fn look_up(cells: &Cells, export: &Export) -> anyhow::Result<Lookup> 
     // Find the cell that serves the export. If that cell or its junction was removed, the directory is gone.
     let cell = match cells.junction_at(&export.path) {
         _ if export.cell == CellId::ROOT => CellId::ROOT,
+        // Inside a shared directory, only the export's own member serves it.
         Some(_) if is_in_one_member(cells, export) && cells.info(export.cell).is_some() => export.cell,
+        // Otherwise the export names its junction, and follows whichever cell serves that.
         Some(junction) if junction.id == u32::from(export.cell.raw()) && !is_in_one_member(cells, export) => {
             cells.serving(junction)
         }
         _ => return Ok(Lookup::Known(State::Gone)),
     };
-    // The serving cell may not be the export's. A directory has the same inode count in all cells of its junction.
+    // The serving cell may not be the export's. An inode id consists of a cell and a number (its `count`), and a
+    // directory has the same number in all cells of its junction.
     let root = InodeId::of_cell(cell, export.root.count()).context("invalid inode")?;
     if root == cell.root() {
         return Ok(Lookup::Known(State::InPlace));

@@ -72,7 +72,7 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
         .map_err(|errors| refusal(&shown, &errors))?;
     let masters = admin::masters(target)?;
     let cells = Cells::of(&masters)?;
-    let existing = list::fetch(&masters)?.0;
+    let (existing, _) = list::fetch(&masters)?;
     let mut planned = plan::exports(&lines, &mut warnings);
     // An existing export whose directory cannot be looked up counts as still in place.
     plan::name(&mut planned, &existing, &mut |export| {
@@ -86,6 +86,7 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
     check_limits(&planned, &existing)?;
     check_directories(&masters, &cells, &mut planned, &shown)?;
     let file = |export: &Export| args.output_dir.join(format!("{}.pem", export.name));
+    // An export has the id `NEW` only until it is created, so the report needs this record.
     let is_new: Vec<bool> = planned.iter().map(|entry| entry.export.id == ExportId::NEW).collect();
     let files: Vec<PathBuf> = new_exports(&planned).map(file).collect();
     check_files(&args.output_dir, &files, args.dry_run)?;
@@ -181,8 +182,9 @@ fn check_directories(
     if errors.is_empty() { Ok(()) } else { Err(refusal(file, &errors)) }
 }
 
+/// Checks that the credentials can be written. It creates their directory, except in a dry run.
 fn check_files(directory: &Path, files: &[PathBuf], dry_run: bool) -> anyhow::Result<()> {
-    if files.is_empty() || dry_run && !directory.exists() {
+    if files.is_empty() || (dry_run && !directory.exists()) {
         return Ok(());
     }
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);

@@ -35,7 +35,7 @@ pub(crate) struct Access<'a> {
     masters: OnceLock<Result<Masters, String>>,
     cells: Once<Cells>,
     files: Once<FileSystem>,
-    /// By device, because the paths may be on several clusters.
+    /// The names of the chunkservers, by the device of a mount, because the paths may be on several clusters.
     servers: Mutex<BTreeMap<Option<u64>, ServerNames>>,
 }
 
@@ -71,12 +71,13 @@ impl<'a> Access<'a> {
         self.resolve(typed, OnLocalPath::Note)
     }
 
-    pub(crate) fn resolve(&self, typed: &Path, namesake: OnLocalPath) -> anyhow::Result<Object> {
+    /// Finds the object at a path on a mount, or at a path from the file system root.
+    pub(crate) fn resolve(&self, typed: &Path, on_local_path: OnLocalPath) -> anyhow::Result<Object> {
         let Some(path) = paths::rooted(typed) else {
             self.refuse_silent(typed)?;
             return Object::at(typed);
         };
-        namesake.check(typed)?;
+        on_local_path.check(typed)?;
         self.cells().with_context(|| format!("{} is not on a mounted MooseNG", output::path(typed)))?;
         self.look_up(&paths::choose(&path, |path| self.look_up(path).is_ok())?)
     }
@@ -106,6 +107,7 @@ impl<'a> Access<'a> {
     fn look_up(&self, path: &Path) -> anyhow::Result<Object> {
         let (masters, below) = self.cells()?.place_from_root(path.as_os_str().as_bytes().to_vec());
         let request = pb::FindDirectoryRequest { path: below.into() };
+        // An administrator asks the leader, which finds only directories. Anything else needs the client library.
         let files = match masters.is_administrator().then(|| admin::call_leader(&masters, &request)) {
             Some(Ok(found)) => {
                 return Ok(Object { path: path.to_owned(), stat: Stat::Directory(found.inode) });
@@ -199,11 +201,16 @@ impl<'a> Access<'a> {
     pub(crate) fn set_class(&self, object: &Object, name: &str, dry_run: bool) -> anyhow::Result<u32> {
         let request = pb::SetClassRequest { name: name.into(), inodes: vec![object.stat.ino()], dry_run };
         let set = || Ok(self.change(object, &FileRequest::SetClass(name.into()), &request, dry_run)?.changed);
-        // Only the root cell creates a derived class at its first use. If another cell refuses the request, the class
-        // is created in the root cell, and the request is repeated.
+        // A derived class is defined by its name, such as `3` or `gold.trash-24h`. Only the root cell creates one at
+        // its first use, so if another cell refuses the request, the class is created in the root cell, and
+        // the request is repeated.
         let may_lack_class = !dry_run && InodeId::from_raw(object.stat.ino()).cell() != CellId::ROOT;
-        let derive = || self.masters().is_ok_and(|masters| masters.derive_class(name, output::note).is_ok());
-        set().or_else(|error| if may_lack_class && derive() { set() } else { Err(error) })
+        let result: anyhow::Result<u32> = set();
+        if result.is_ok() || !may_lack_class {
+            return result;
+        }
+        let is_created = self.masters().is_ok_and(|masters| masters.derive_class(name, output::note).is_ok());
+        if is_created { set() } else { result }
     }
 
     pub(super) fn rescue(
@@ -261,8 +268,8 @@ impl<'a> Access<'a> {
         request: &R,
     ) -> anyhow::Result<R::Reply> {
         let path = || output::path(&object.path);
-        // A mount calls the masters with frames, so its reply is not used if gRPC is wanted and possible.
         let as_admin = || admin::call_leader(&self.owner(object)?, request).with_context(path);
+        // A mount calls the masters with frames, so its reply is not used if gRPC is wanted and possible.
         if self.target.transport == Transport::Grpc && self.is_named() {
             return as_admin();
         }

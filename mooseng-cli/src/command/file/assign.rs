@@ -1,4 +1,7 @@
-//! `mooseng file class --set`. If the class has no trash, an object that has one keeps its retention, in a derived class.
+//! `mooseng file class --set`.
+//!
+//! If the new class has no trash, an object whose present class has one keeps that retention. The object then gets a
+//! *derived* class, whose name adds the retention to the new class, as in `gold.trash-24h`.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +30,8 @@ pub(super) struct Assignment<'a> {
     pub(super) retained: u64,
 }
 
-/// Returns an object's class and its retention. A mount of an earlier release does not know the request.
+/// Returns an object's class and its retention. A mount of an earlier release does not know the request, so after a
+/// failure the retention is taken from the name of the class.
 fn original(access: &Access<'_>, object: &Object) -> Result<(String, u32)> {
     if let Ok(reply) =
         access.ask(object, &FileRequest::Original, &pb::GetOriginalRequest { inode: object.stat.ino() })
@@ -35,13 +39,14 @@ fn original(access: &Access<'_>, object: &Object) -> Result<(String, u32)> {
         return Ok((reply.class, reply.trash_retention_s));
     }
     let class = access.class(object)?;
-    let retention_s = derived::split(&class).1.unwrap_or(0);
-    Ok((class, retention_s))
+    let (_, retention_s) = derived::split(&class);
+    Ok((class, retention_s.unwrap_or(0)))
 }
 
 impl<'a> Assignment<'a> {
     pub(super) fn new(access: &'a Access<'a>, class: &'a str, dry_run: bool) -> Self {
-        let sets_retention = derived::split(class).1.map(|_| true);
+        let (_, named_retention) = derived::split(class);
+        let sets_retention = named_retention.is_some().then_some(true);
         Self { access, class, dry_run, sets_retention, objects: 0, changed: 0, retained: 0 }
     }
 
@@ -91,7 +96,8 @@ impl<'a> Assignment<'a> {
         for (name, inodes) in groups {
             let count = u32::try_from(inodes.len())?;
             let dry_run = self.dry_run;
-            // Only the root cell derives classes.
+            // Only the root cell creates a derived class at its first use, so another cell needs it created beforehand.
+            // A dry run creates nothing, and counts all objects as changed, since none can have that class yet.
             if masters.cell() != CellId::ROOT && name != self.class && retention_s(&name).is_none() {
                 if dry_run {
                     self.count(&name, count.into(), count);
@@ -108,6 +114,7 @@ impl<'a> Assignment<'a> {
 
     fn apply_through_mount(&mut self, objects: &[Object], skipped: &mut Skipped) -> Result<()> {
         let mut rest: Vec<&Object> = objects.iter().rev().collect();
+        // Objects are changed one at a time until one has shown whether the class has a trash.
         while self.sets_retention.is_none()
             && !self.dry_run
             && let Some(object) = rest.pop()
@@ -116,8 +123,12 @@ impl<'a> Assignment<'a> {
             self.take(result, skipped)?;
         }
         let set = |object: &Object| {
-            let is_kept = self.sets_retention == Some(false);
-            let name = self.name(if is_kept { original(self.access, object)?.1 } else { 0 });
+            let name = if self.sets_retention == Some(false) {
+                let (_, retention_s) = original(self.access, object)?;
+                self.name(retention_s)
+            } else {
+                self.class.to_owned()
+            };
             self.access.set_class(object, &name, self.dry_run).map(|changed| (name, changed))
         };
         in_parallel(&rest, set).into_iter().try_for_each(|result| self.take(result, skipped))
@@ -127,11 +138,13 @@ impl<'a> Assignment<'a> {
     fn try_out(&mut self, object: &Object) -> Result<(String, u32)> {
         let (former, retention_s) = original(self.access, object)?;
         let changed = self.access.set_class(object, self.class, false)?;
-        self.sets_retention = Some(original(self.access, object)?.1 > 0);
+        let (_, new_retention_s) = original(self.access, object)?;
+        self.sets_retention = Some(new_retention_s > 0);
         let name = self.name(retention_s);
         if name == self.class {
             return Ok((name, changed));
         }
+        // The change has cost the object its trash. The derived class gives that back, or else the former class does.
         if let Err(error) = self.access.set_class(object, &name, false) {
             self.access.set_class(object, &former, false)?;
             return Err(error);

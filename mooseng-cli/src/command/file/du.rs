@@ -65,7 +65,7 @@ pub(super) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
 fn measure(access: &Access<'_>, root: &Object) -> anyhow::Result<Usage> {
     let mut usage = Usage { path: output::json_path(&root.path), ..Usage::default() };
     let mut skipped = Skipped::default();
-    let mut linked = HashSet::new();
+    let mut seen_hard_links = HashSet::new();
     walk(access, root, "measuring", &mut skipped, |batch, skipped| {
         let mut files = Vec::new();
         for object in batch {
@@ -73,7 +73,7 @@ fn measure(access: &Access<'_>, root: &Object) -> anyhow::Result<Usage> {
                 usage.directories += 1;
             } else if !object.stat.is_file() {
                 usage.others += 1;
-            } else if object.stat.nlink() == 1 || linked.insert(object.stat.ino()) {
+            } else if object.stat.nlink() == 1 || seen_hard_links.insert(object.stat.ino()) {
                 files.push(object);
             }
         }

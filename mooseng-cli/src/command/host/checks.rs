@@ -71,8 +71,9 @@ fn check_whole_processes(masters: &Masters, status: &ClusterStatus, host: &Selec
         running.partition(|server| host.has(Role::Chunkserver, server.id.into()));
     for server in leaving {
         for other in staying.iter().filter(|other| machine(other) == machine(server)) {
+            let shares_process = process(server).is_some_and(|own| Some(own) == process(other));
             ensure!(
-                process(server).is_none_or(|own| Some(own) != process(other)),
+                !shares_process,
                 "{} runs in one process with {}: retire their host, or run `mooseng disk retire DIR` there for each of its disks",
                 server.name,
                 other.name
@@ -113,6 +114,7 @@ fn check_voters(
         .then(|| format!("without this host, {cell} survives no further failure of a master: {remedy}")))
 }
 
+/// Fails if a leaving server may hold the only copy of a chunk, or if too few servers would stay to meet the goals.
 fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> anyhow::Result<()> {
     let (leaving, staying): (Vec<_>, Vec<_>) =
         root.servers.iter().partition(|server| host.has(Role::Chunkserver, server.id.into()));
@@ -128,7 +130,9 @@ fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> an
         Ok(ChunkHealth::from(reply))
     })?;
     let missing = chunks.count("missing");
-    if let Some(down) = leaving.iter().find(|server| server.state != "up" && missing > 0) {
+    if missing > 0
+        && let Some(down) = leaving.iter().find(|server| server.state != "up")
+    {
         bail!(
             "{missing} chunks are missing, and {} may have their only copies: bring it back, or adopt its disks with `mooseng disk add DIR`. If those are destroyed, give the chunks up (`mooseng chunk list --missing`, `mooseng file repair FILE`)",
             down.name

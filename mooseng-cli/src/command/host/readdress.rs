@@ -119,6 +119,7 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
     let mut running: Vec<Location> = old.values().chain(&host.gateway).cloned().collect();
     running.extend(host.further_servers()?);
     for (role, location) in &mut host.daemons {
+        // A master takes the given port. A chunkserver beside it takes the next, and a gateway the one after those.
         let offset = u16::from(*role == Role::Chunkserver && old.contains_key(&Role::Master));
         *location = args.moved(location, offset, args.further_of(*role, &roles, &location.further)?)?;
         if args.options.force {
@@ -212,12 +213,12 @@ impl AddressArgs {
         if self.address.is_some() {
             new.check_first_address().with_context(failure)?;
         }
-        let holds = |old: &Location| {
+        let holds_port = |old: &Location| {
             old.listen.port() == new.listen.port()
                 && (old.listen == new.listen || old.listen.is_wildcard() || new.listen.is_wildcard())
         };
         match new.check_listen() {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && running.iter().any(holds) => Ok(()),
+            Err(error) if error.kind() == ErrorKind::AddrInUse && running.iter().any(holds_port) => Ok(()),
             bound => bound.with_context(failure),
         }
     }
@@ -225,6 +226,7 @@ impl AddressArgs {
 
 /// Refuses the move of one master if the others serve, and could not record it.
 fn check_others(masters: &Masters, id: u64, to: &Address) -> anyhow::Result<()> {
+    // Without a leader the others do not serve, as when all masters move together.
     let Some(status) = admin::cluster_status(masters).ok().filter(|status| status.leader().is_some()) else {
         return Ok(());
     };
@@ -305,6 +307,7 @@ impl Host {
         let own = self.daemons.get(&Role::Master).map(|daemon| daemon.announced.to_string());
         known_masters::extend(&mut self.masters, own.iter().cloned().collect());
         let masters = self.client(target)?;
+        // A host with a master goes on without replies, because its own master may be the first to move.
         let replies =
             match admin::replies(&masters) {
                 Err(error) if own.is_none() && !options.force => return Err(error.context(
@@ -404,7 +407,7 @@ impl Host {
         let mut gateway = self.gateway.as_ref().map(|to| self.setup.move_gateway(to)).transpose()?;
         let start = |role: &Role| Ok((*role, Service::start(machine, role.name())?));
         let mut services = self.daemons.keys().map(start).collect::<anyhow::Result<BTreeMap<_, _>>>()?;
-        let mut text = self.texts.get(&Role::Master).cloned();
+        let mut master_config = self.texts.get(&Role::Master).cloned();
         // `poll` repeats the closure after `Err`. An `Ok` ends the wait, and holds the result of this function.
         poll(timeout, || {
             if let Err(error) = services.values_mut().chain(&mut gateway).try_for_each(Service::ensure_alive)
@@ -412,7 +415,9 @@ impl Host {
                 return Ok(Err(error));
             }
             let replies = admin::replies(masters).unwrap_or_default();
-            if let Some((own, text)) = self.daemons.get(&Role::Master).zip(text.as_mut()) {
+            if let Some(own) = self.daemons.get(&Role::Master)
+                && let Some(text) = master_config.as_mut()
+            {
                 ensure!(
                     replies.iter().any(|(_, reply)| reply.master_number == own.id),
                     "the master does not reply"
@@ -480,7 +485,8 @@ impl Host {
     }
 }
 
-/// Whether most voters have replied, in the view of any of them.
+/// Whether most voters have replied, in the view of any of them. A master of an earlier release sends no id, and is
+/// recognised by its address.
 fn has_majority(replies: &Replies) -> bool {
     let has_replied = |master: &&pb::MasterStatus| {
         replies.iter().any(|(address, reply)| {

@@ -60,6 +60,7 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
     let mut host = Selection::of(&args.names, &Daemon::all(&status, &certificates), &certificates)?;
     let cells = Cells::of(&masters)?;
     let notes = checks::check(&cells, &host).context("nothing was changed")?;
+    // These revocations are dry runs, which find a refusal before anything changes.
     host.certificates
         .iter()
         .try_for_each(|certificate| revoke(&masters, certificate, true))
@@ -111,6 +112,7 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
 /// Returns the roles of this machine that are among the retired ones.
 fn local_roles(host: &Selection, cluster_id: &str) -> Vec<Role> {
     let machine = Machine::this();
+    // A role is retired if it belongs to this cluster, and its address or its certificate is among the host's.
     let is_local = |role: Role| {
         let config = machine
             .configured(role)
@@ -119,8 +121,9 @@ fn local_roles(host: &Selection, cluster_id: &str) -> Vec<Role> {
         if host.with_role(role).any(|daemon| daemon.address == config.address()) {
             return Some(role);
         }
-        let id =
-            IdentityFile::load(&machine.configured_certificate(role).ok()?).ok()??.key.node().to_string();
+        let path = machine.configured_certificate(role).ok()?;
+        let identity = IdentityFile::load(&path).ok().flatten()?;
+        let id = identity.key.node().to_string();
         host.certificates.iter().any(|certificate| certificate.id == id).then_some(role)
     };
     [Role::Client, Role::Chunkserver, Role::Master].into_iter().filter_map(is_local).collect()
@@ -160,6 +163,7 @@ fn remains(host: &Selection, policy: &security::Security, local: &[Role]) -> Vec
 
 fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()> {
     let mut root = cells.chosen();
+    // Revokes the certificates of a role, and stops its daemon if that is on this machine.
     let cut_off = |root: &Masters, role: Role| {
         for certificate in host.certificates.iter().filter(|certificate| certificate.role == role.name()) {
             revoke(root, certificate, false)?;

@@ -27,7 +27,8 @@ pub(super) struct Daemon {
     host: String,
     #[serde(skip)]
     certificate: String,
-    /// The name in its certificate, unless that is its own. The host may have been renamed since it joined.
+    /// The name that its host had when it joined, which may have changed since. It comes from the certificate, unless
+    /// that has the daemon's own name, or else from the daemon's default name.
     #[serde(skip)]
     joined_as: String,
 }
@@ -113,6 +114,7 @@ fn daemons_of<'a>(all: &'a [Daemon], word: &str) -> anyhow::Result<Vec<&'a Daemo
     let named: Vec<_> = all.iter().filter(|daemon| daemon.name == word || daemon.address == word).collect();
     let machines: BTreeSet<_> =
         all.iter().filter(|daemon| is_there(daemon)).filter_map(Daemon::machine).collect();
+    // A daemon whose host name is unknown or differs is also there, if its address has the same machine.
     let there: Vec<_> = all
         .iter()
         .filter(|daemon| {
@@ -154,6 +156,7 @@ impl Selection {
             );
             leaving.extend(found);
         }
+        // A daemon without an address has been removed already. It only helps to find the host's certificates.
         let staying: Vec<_> =
             all.iter().filter(|daemon| !leaving.contains(daemon) && !daemon.address.is_empty()).collect();
         let daemons = all
@@ -206,6 +209,7 @@ impl Selection {
                 self.notes.push(note);
             }
         }
+        // Certificates that no daemon has presented, such as a client's, are found only by the host's name.
         if has_tls
             && !has_certificate("client")
             && !leaving.is_empty()

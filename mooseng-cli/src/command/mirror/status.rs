@@ -78,6 +78,7 @@ impl Row {
             region: cell.region.clone(),
             cell: cell.cell,
             generation: junction.generation,
+            // Without a report, a primary counts as complete and a mirror does not.
             complete: role.map_or(mirror.is_none(), |role| role.has_data),
             report_age_ms: cell.report_age_ms,
             phase: if health::leading_report(cell).is_some() { status.map(phase) } else { None },
@@ -105,18 +106,19 @@ impl Row {
                 format!("{phase}{kind}: {} records, {}", self.records_done, output::bytes(self.bytes_done))
             }
         };
-        let age = self.replication.age().map(|age| format!("{age} ago"));
+        let is_reporting_mirror = !self.replication.primary && self.phase.is_some();
+        let recovery_point = match self.replication.age() {
+            Some(age) => format!("{age} ago"),
+            None if is_reporting_mirror => "none".to_owned(),
+            None => "-".to_owned(),
+        };
         vec![
             self.path.clone(),
             output::name(&self.region),
             self.cell.to_string(),
             self.replication.role().to_owned(),
             self.replication.state.to_owned(),
-            or_dash(
-                age.or_else(|| {
-                    (!self.replication.primary && self.phase.is_some()).then(|| "none".to_owned())
-                }),
-            ),
+            recovery_point,
             or_dash(self.phase.as_ref().map(round)),
             or_dash(self.phase.as_ref().map(|_| output::bytes(self.bytes_to_do))),
             self.bandwidth_limit.map(|limit| format!("{}/s", output::bytes(limit))).unwrap_or_default(),
@@ -156,7 +158,9 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<()> {
         .transpose()
         .context("mirror status")?
         .flatten();
-    chosen.map_or(Ok(()), super::refuse_shared)?;
+    if let Some(junction) = chosen {
+        super::refuse_shared(junction)?;
+    }
     let mut rows = Vec::new();
     for junction in cells
         .map

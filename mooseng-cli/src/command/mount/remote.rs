@@ -52,7 +52,8 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
     let mount_point = mooseng_client::sync_mount(path)?;
     announce("reading the cell map");
     let cells = Cells::of(masters)?;
-    // The first request to a cell starts a round there. Each pass asks every cell, so the rounds run in parallel.
+    // The first request to a cell starts a round of replication there, and later ones name that round by its token.
+    // Each pass asks every cell, so the rounds run in parallel.
     let mut waits: Vec<_> =
         sources(&cells, path)?.into_iter().map(|cell| (cell, pb::AwaitRoundRequest::default())).collect();
     let mut has_warned = false;
@@ -83,7 +84,7 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
         regions.sort();
         regions.dedup();
         let step = format!("waiting for {}{}", regions.join(", "), problems.concat());
-        // The wait may last until an operator acts, and a script shows no progress.
+        // A problem may last until an operator acts, and a script shows no progress line, so a note is printed once.
         if !problems.is_empty() && !has_warned {
             has_warned = true;
             output::note(&format!("{step}: see `mooseng health`"));
@@ -106,6 +107,7 @@ fn sources(cells: &Cells, path: &Path) -> anyhow::Result<Vec<CellId>> {
             found.push(source(junction, || Ok(own))?);
         }
     } else {
+        // The path is in the root cell, so every junction below it counts.
         let above = admin::from_root(cells, path)?;
         for junction in cells.map.junctions.iter().filter(is_replicated) {
             if let Ok(below) = as_path(&junction.path).strip_prefix(as_path(&above)) {

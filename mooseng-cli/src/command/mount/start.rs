@@ -80,6 +80,7 @@ pub(crate) struct Request<'a> {
 }
 
 pub(crate) fn run(target: &Target, args: &StartArgs) -> anyhow::Result<ExitCode> {
+    // A single argument is taken as the directory. If it looks like a source instead, the directory was forgotten.
     if args.source.is_none()
         && args.mount_point.to_string_lossy().contains(":/")
         && !args.mount_point.exists()

@@ -41,7 +41,7 @@ impl LabelledDisk {
         let common = labels("--label", common)?;
         let bytes = typed.as_os_str().as_bytes();
         let equals = bytes.iter().position(|byte| *byte == b'=').filter(|at| !bytes[..*at].contains(&b'/'));
-        // The name of an existing directory may have an equals sign.
+        // The name of a directory may have an equals sign, so a path that exists is not split.
         let equals = match equals {
             Some(equals) if !typed.exists() => equals,
             _ => return Ok(Self { labels: common, path: typed.to_owned() }),
@@ -66,6 +66,7 @@ pub(super) fn divide(mut disks: Vec<LabelledDisk>) -> anyhow::Result<Vec<Further
     }
     let mut paths: Vec<&Path> = disks.iter().map(|disk| disk.path.as_path()).collect();
     paths.sort();
+    // After sorting, a directory is directly followed by one that equals it or lies inside it, if there is any.
     if paths.windows(2).any(|pair| pair[1].starts_with(pair[0])) {
         return Err(usage("each --disk must be a separate directory"));
     }
@@ -86,7 +87,7 @@ pub(super) fn divide(mut disks: Vec<LabelledDisk>) -> anyhow::Result<Vec<Further
 pub(crate) fn suggestion(labels: &[String], disks: &[(&Path, Medium)]) -> Option<String> {
     let named = Medium::named_by(labels);
     let is_mixed = disks.windows(2).any(|pair| pair[0].1 != pair[1].1);
-    // Other labels, such as A or nvme, may well stand for a medium.
+    // Other labels, such as A or nvme, may well stand for a medium, so they get a suggestion only if the media differ.
     if named.is_none() && !labels.is_empty() && !is_mixed {
         return None;
     }

@@ -98,6 +98,7 @@ pub(crate) fn listed(schema::QuotasReply { quotas, counting_allocated }: schema:
     quotas.iter().map(|quota| (quota.clone(), counts(quota))).collect()
 }
 
+/// Appends the quotas of one cell to `all`, with their paths from the file system root.
 fn of_cell(masters: &Masters, all: &mut Vec<Listed>) -> anyhow::Result<()> {
     let id = |quota: &pb::QuotaStatus| quota.account.unwrap_or_default().id;
     let mut after = None;

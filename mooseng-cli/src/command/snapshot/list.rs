@@ -59,6 +59,7 @@ pub(super) fn paths<'a>(
         roots.clone().filter(|root| !root.has_moved).map(|root| (root.inode, root.path.to_vec())).collect();
     let moved: BTreeSet<u64> =
         roots.clone().map(|root| root.inode).filter(|inode| !found.contains_key(inode)).collect();
+    // The directories that have moved are looked up in batches.
     for inodes in Vec::from_iter(moved).chunks(200) {
         found.extend(admin::moved_directories(masters, inodes.to_vec())?);
     }
@@ -96,18 +97,20 @@ fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::Snapsho
         Ok(found) => fetch(&masters, found.inode)?,
         Err(_) => Vec::new(),
     };
-    if masters.cell() != CellId::ROOT && !found.as_ref().is_err_and(|error| Exit::of(error) == Exit::NoLeader)
-    {
+    let lacks_leader = found.as_ref().is_err_and(|error| Exit::of(error) == Exit::NoLeader);
+    if masters.cell() != CellId::ROOT && !lacks_leader {
         let mut moved = fetch(&masters, 0)?;
         moved.retain(|snapshot| {
             snapshot.root.as_ref().is_some_and(|root| root.has_moved && root.path == path)
         });
+        // A directory that is gone keeps its old path here. One that was only renamed gets another, and is left out.
         let present_paths = paths(&masters, moved.iter().flat_map(|snapshot| &snapshot.root))?;
         let shown = output::raw_name(&masters.full_path(&path));
         snapshots.extend(moved.into_iter().filter(|snapshot| {
             snapshot.root.as_ref().is_some_and(|root| present_paths[&root.inode] == shown)
         }));
     }
+    // A failed lookup is an error only if no snapshot of a former directory was found either.
     if snapshots.is_empty() {
         found.with_context(|| output::path(typed))?;
     }
@@ -149,8 +152,10 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> Result<()> {
         let (masters, snapshots) = of_directory(&cells, path)?;
         all = rows(&masters, &snapshots)?;
     } else {
-        unanswered =
-            Some(cells.each(|masters| rows(masters, &fetch(masters, 0)?).map(|rows| all.extend(rows)))?);
+        unanswered = Some(cells.each(|masters| {
+            all.extend(rows(masters, &fetch(masters, 0)?)?);
+            Ok(())
+        })?);
     }
     if args.json {
         output::json(&json!({ "snapshots": all }))?;

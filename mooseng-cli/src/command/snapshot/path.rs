@@ -31,6 +31,7 @@ fn open_exactly(typed: &Path, name: &str) -> Result<(PathBuf, Snapshot)> {
     Ok((path, snapshot))
 }
 
+/// Returns the absolute path without `..`, and with symbolic links followed as far as the module's rule allows.
 fn resolve(typed: &Path, name: &str) -> Result<PathBuf> {
     let whole = std::path::absolute(typed).with_context(|| output::path(typed))?;
     let has_slash = [&b"/"[..], b"/."].iter().any(|end| typed.as_os_str().as_bytes().ends_with(end));
@@ -41,10 +42,11 @@ fn resolve(typed: &Path, name: &str) -> Result<PathBuf> {
         let is_link = real.is_symlink();
         if is_link && let Ok(covering) = Snapshot::covering(&real, name) {
             // The link itself is meant if it is the last component and no slash follows it.
-            let is_object = parts.peek().is_none() && !has_slash;
+            let means_link = parts.peek().is_none() && !has_slash;
+            // `target` is where the whole path leads, if that is a directory with its own snapshot of this name.
             let target = whole.canonicalize().ok().filter(|target| Snapshot::open(target, name).is_ok());
             let link = output::path(&real);
-            return match (is_object, target) {
+            return match (means_link, target) {
                 (true, None) => Ok(real),
                 (_, Some(target)) if !has_replaced_an_object(&real, &covering, name) => {
                     output::note(&format!("{link} is a symbolic link: using {}", output::path(&target)));

@@ -7,6 +7,7 @@ use super::Candidates;
 
 pub(super) fn candidates(fib_trie: &str, route_table: &str) -> Candidates {
     let routes: Vec<Route<'_>> = route_table.lines().filter_map(Route::parse).collect();
+    // The uplink is the default route (mask 0) with the lowest metric.
     let uplink = routes.iter().filter(|route| route.mask == 0).min_by_key(|route| route.metric);
     let mut candidates = Candidates { has_default_route: uplink.is_some(), ..Candidates::default() };
     for address in local_addresses(fib_trie) {

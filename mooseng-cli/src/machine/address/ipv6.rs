@@ -54,7 +54,7 @@ pub(super) fn candidates(assigned: &[Assigned<'_>], route_table: &str) -> Candid
     let lasting: Vec<_> = assigned.iter().filter(|entry| entry.reason_not_to_announce().is_none()).collect();
     let mut preferred = lasting.clone();
     preferred.retain(|entry| Some(entry.device) == uplink);
-    // An address that a router has given changes with the router's prefix.
+    // An address that a router has given changes with the router's prefix, so a permanent one is better.
     if preferred.iter().any(|entry| entry.flags & PERMANENT != 0) {
         preferred.retain(|entry| entry.flags & PERMANENT != 0);
     }
@@ -84,5 +84,6 @@ pub(super) fn stable_address(assigned: &[Assigned<'_>], source: Ipv6Addr) -> Opt
     let device = assigned.iter().find(|entry| entry.address == source)?.device;
     let siblings =
         assigned.iter().filter(|entry| entry.device == device && entry.reason_not_to_announce().is_none());
+    // The longer the common prefix of two addresses, the smaller their XOR.
     siblings.map(|entry| entry.address).min_by_key(|address| address.to_bits() ^ source.to_bits())
 }

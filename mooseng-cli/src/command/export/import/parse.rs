@@ -66,7 +66,7 @@ pub(super) struct Options {
     pub(super) maproot: (u32, u32),
     /// The uid and gid as which all other users act.
     pub(super) mapall: Option<(u32, u32)>,
-    /// Equal passwords have equal numbers.
+    /// A number that stands for the line's password, which is not imported. Equal passwords have equal numbers.
     pub(super) password: Option<usize>,
     /// Whether each row of [`UNSUPPORTED`] is set.
     unsupported: [bool; UNSUPPORTED.len()],
@@ -149,6 +149,7 @@ impl Parser<'_> {
         self.is_secret = mentions_password(text);
         let words: Vec<&str> = text.split_whitespace().collect();
         if words[0].eq_ignore_ascii_case("defaults") {
+            // A `/` may stand between `DEFAULTS` and the options.
             let rest = &words[if words.get(1).is_some_and(|word| *word == "/") { 2 } else { 1 }..];
             // The options are parsed twice, to learn whether earlier defaults still matter. The second pass would
             // repeat the warnings of the first, so its own are dropped.
@@ -247,6 +248,7 @@ impl Parser<'_> {
         let unknown = |kind: &str, name: String| {
             format!("{option}: this machine has no {kind} {name}: write {option}=UID:GID")
         };
+        // A number needs no lookup if the group is given, or if it is root's, whose primary group is 0.
         let (uid, primary) = match (user.parse::<u32>(), group) {
             (Ok(uid), Some(_)) | (Ok(uid @ 0), None) => (uid, 0),
             _ => self.accounts.user(user).ok_or_else(|| unknown("user", self.quote(user)))?,
@@ -261,6 +263,7 @@ impl Parser<'_> {
         if uid == u32::MAX || gid == u32::MAX {
             return Err(format!("{option}: {} is not a valid id", u32::MAX));
         }
+        // A value other than plain `UID:GID` was looked up in this machine's accounts.
         if uid != 0 && value != format!("{uid}:{gid}") {
             self.warnings
                 .push(format!("{option} is {uid}:{gid} on this machine; MooseFS looked it up on its master"));
@@ -322,14 +325,16 @@ fn items(words: &[&str]) -> Vec<String> {
     for word in words {
         for (position, item) in word.split(',').enumerate().filter(|(_, item)| !item.is_empty()) {
             let continues = |last: &&mut String| {
-                position == 0
-                    && (item.starts_with(['=', ':']) || last.ends_with(['=', ':']) && !is_flag(item))
+                let follows_space = position == 0;
+                let is_value_of_last = last.ends_with(['=', ':']) && !is_flag(item);
+                follows_space && (item.starts_with(['=', ':']) || is_value_of_last)
             };
             match items.last_mut().filter(continues) {
                 Some(last) => last.push_str(item),
                 None => items.push(item.into()),
             }
             let last = items.len() - 1;
+            // A `#` starts a comment, which ends the options, unless it is part of a password.
             if let Some(at) = items[last].find('#').filter(|at| !mentions_password(&items[last][..*at])) {
                 items[last].truncate(at);
                 items.retain(|item| !item.is_empty());

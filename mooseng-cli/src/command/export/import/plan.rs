@@ -64,6 +64,7 @@ fn squash(options: &Options, warn: &mut impl FnMut(String)) -> (Squash, (u32, u3
     let root = options.maproot;
     let (root_uid, root_gid) = root;
     let (squash, (uid, gid)) = match options.mapall {
+        // `mapall` names a user other than root.
         Some(all @ (1.., _)) => {
             if all != root {
                 let (all_uid, all_gid) = all;
@@ -127,6 +128,7 @@ pub(super) fn name(
         let base = format!("{stem}-{}", if export.read_only { "ro" } else { "rw" });
         let mut name = base.clone();
         let mut number = 1;
+        // `insert` reserves the name, and returns `false` if it was taken.
         while !taken.insert(name.clone()) {
             number += 1;
             name = format!("{base}-{number}");
@@ -137,15 +139,16 @@ pub(super) fn name(
 
 /// Whether `later` allows something that `earlier` does not.
 fn allows_more(later: &Options, earlier: &Options) -> bool {
-    later.is_writable && !earlier.is_writable
-        || later.maproot.0 == 0 && earlier.maproot.0 != 0
-        || later.is_admin() && !earlier.is_admin()
+    let keeps_root = |options: &Options| matches!(options.maproot, (0, _));
+    (later.is_writable && !earlier.is_writable)
+        || (keeps_root(later) && !keeps_root(earlier))
+        || (later.is_admin() && !earlier.is_admin())
 }
 
 /// Whether MooseFS prefers a matching line to the one that it has found so far.
 fn replaces(later: &Line, earlier: &Line) -> bool {
     allows_more(&later.options, &earlier.options)
-        || later.options.password.is_some() && earlier.options.password.is_none()
+        || (later.options.password.is_some() && earlier.options.password.is_none())
         || later.path.len() > earlier.path.len()
 }
 
@@ -161,7 +164,8 @@ pub(super) fn warn_of_precedence(lines: &[Line], planned: &[Planned], warnings: 
                 && is_at_or_below(line.path.as_bytes(), other.path.as_bytes())
         };
         let covering: Vec<&Line> = lines.iter().filter(covers).collect();
-        // For a client of both lines that mounts the directory of `line`.
+        // Whether MooseFS chooses `other` for a client of both lines that mounts the directory of `line`. It reads the
+        // lines in order, and keeps the earlier one unless the later one replaces it.
         let wins = |other: &&&Line| {
             let is_mountable = other.path == line.path || other.options.all_directories;
             is_mountable
@@ -170,6 +174,7 @@ pub(super) fn warn_of_precedence(lines: &[Line], planned: &[Planned], warnings: 
         let differing = || covering.iter().filter(|other| access(&other.options) != access(&line.options));
         let winner =
             differing().filter(wins).reduce(|found, next| if replaces(next, found) { next } else { found });
+        // If no line wins, one for a directory above may still give the same clients more access to this directory.
         let (other, message) =
             match (winner, differing().find(|other| allows_more(&other.options, &line.options))) {
                 (Some(other), _) => (other, format!("in MooseFS, line {} wins over this line", other.number)),
