@@ -81,18 +81,20 @@ impl Cluster {
         masters
     }
 
-    /// Returns the masters of the cell that holds an inode, a chunk or a session.
+    /// Returns the masters of the cell that holds an inode, a chunk or a session. All three kinds of id contain their
+    /// cell in the same way.
     pub fn owner(&self, id: u64) -> Masters {
         self.masters(InodeId::from_raw(id).cell())
     }
 
-    /// Returns a junction's primary, or the first usable member of a shared directory.
+    /// Returns the cell that serves a junction: its primary or, for a shared directory, the first member that has a
+    /// leader and data. If no member has both, the first one is returned.
     pub fn serving(&self, junction: &pb::Junction) -> CellId {
         let is_usable = |info: &pb::CellInfo| {
             leading_report(info).and_then(|report| report.role.as_ref()).is_some_and(|role| role.has_data)
         };
         let members = self.map.cells.iter().filter(|info| info.junction == junction.id);
-        // A shared directory has no primary, which the map gives as 0.
+        // A shared directory has no primary, which the map gives as 0. `false` sorts first, so a usable member wins.
         let number = match junction.primary {
             0 => members.min_by_key(|info| !is_usable(info)).map_or(junction.id, |info| info.cell),
             primary => primary,

@@ -63,12 +63,14 @@ fn hello(role: Role) -> pb::Hello {
 #[derive(Debug, Default)]
 pub(crate) struct Enrolment {
     clock: SystemClock,
+    /// The monotonic time before which no certificate is requested again. Its lock admits one request at a time.
     not_before: Mutex<Duration>,
 }
 
 impl Enrolment {
-    /// Renews a certificate that is due. With `is_needed`, also gets the first one: a chunkserver may have no key with
-    /// which to check the caller's. A failure is left for the call to report, which may well succeed.
+    /// Renews a certificate that is due. With `is_needed`, a caller that has none also gets its first. That is for
+    /// calls to a chunkserver, which may lack the cluster key and then admits only certificates. A failure is not
+    /// reported here, because the call itself may still succeed, and otherwise reports it.
     pub(crate) fn prepare(&self, caller: &Caller, masters: &[String], is_needed: bool) {
         let Some(node) = caller.endpoint().map(|endpoint| endpoint.node()) else { return };
         let is_due = || (is_needed || node.identity().is_some()) && node.renewal_due(tls::now());
@@ -76,7 +78,8 @@ impl Enrolment {
             return;
         }
         let mut not_before = self.not_before.lock();
-        // Another thread or process may have renewed it.
+        // Another thread or process may have renewed the certificate. If the file cannot be read, the one in memory
+        // decides.
         drop(node.reload());
         if !is_due() || self.clock.monotonic() < *not_before {
             return;

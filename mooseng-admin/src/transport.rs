@@ -36,7 +36,8 @@ impl Transport {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
-        // A leader whose large packets are lost keeps serving mounts, and must be able to tell its administrator so.
+        // On a path that loses large packets, a leader keeps serving mounts, and must be able to tell its administrator
+        // about the problem. This call ends too soon to diagnose the path, so it always uses small TCP segments.
         let cautious = caller.with_small_segments();
         let connect = || FrameStream::connect(address, &cautious, CONNECT_TIMEOUT);
         if self != Self::Grpc {
@@ -81,8 +82,9 @@ pub(crate) fn bound_cell(caller: &Caller) -> CellId {
     u16::try_from(caller.hello.cell).map_or(CellId::ROOT, CellId::from_raw)
 }
 
-/// gRPC has no handshake in which a server proves a key, so a caller without a policy first gets it over frames. The
-/// policy then keeps its token from a server that has no certificate of the cluster.
+/// Fetches the security policy, which names the trusted CAs, over frames if the caller has none. gRPC has no handshake
+/// in which a server proves a key, so without the policy the caller could send its token to a server that has no
+/// certificate of the cluster.
 fn learn_authorities(caller: &Caller, address: &str) -> Result<(), CallError> {
     let node = caller.endpoint().map(|endpoint| endpoint.node());
     let Some(node) = node.filter(|node| node.policy().is_none()) else { return Ok(()) };
@@ -94,7 +96,7 @@ fn learn_authorities(caller: &Caller, address: &str) -> Result<(), CallError> {
         CallError::Rejected { message } => rejected(message),
         other => other,
     })?;
-    // Under `off`, the policy would make the caller prefer plaintext.
+    // A policy whose TLS mode is `off` is not adopted, because it would make the caller prefer plaintext.
     let policy = reply.policy.filter(|policy| policy.mode() != pb::TlsMode::Off);
     node.adopt(Update { policy, ..Update::default() }).map(drop).map_err(|error| rejected(error.to_string()))
 }

@@ -96,6 +96,7 @@ impl Config {
         let mut config: Self = FurtherAddresses::parse_rest(text)?;
         config.normalize()?;
         config.check()?;
+        // The file also has the keys of `FurtherAddresses`, which `parse_rest` has skipped. They are only checked here.
         FurtherAddresses::parse(text, &config.listen)?;
         Ok(config)
     }
@@ -141,6 +142,7 @@ impl Config {
 
     /// Performs the checks that need no I/O.
     pub fn check(&self) -> Result<(), ConfigError> {
+        // Normalizing also rejects invalid addresses and labels.
         self.clone().normalize()?;
         let bad = |key, problem: String| Err(ConfigError::value(key, problem));
         if self.name.len() > 255 {
@@ -219,6 +221,7 @@ impl Config {
 /// Returns a label in its canonical case. A word of capitals without a repeated letter is refused as ambiguous, because
 /// MooseFS reads `AB` as the two labels `A` and `B`.
 fn label(word: &str) -> Result<String, ConfigError> {
+    // A single letter keeps its case. A word that is too long is left for `Labels::parse` to refuse.
     if word.len() == 1 || word.len() > Label::LENGTH_MAX {
         return Ok(word.to_owned());
     }

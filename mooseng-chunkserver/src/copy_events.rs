@@ -97,6 +97,7 @@ pub(crate) struct Subscription {
 struct Inbox {
     by_replica: BTreeMap<ReplicaId, CopyEvent>,
     failed: BTreeMap<ReplicaId, FailedFetch>,
+    /// The bytes that each finished import has received from another cell.
     imported: BTreeMap<ChunkId, u64>,
     comparisons: Vec<schema::Comparison>,
     holes: Vec<schema::ConfirmedHoles>,
@@ -244,15 +245,16 @@ impl CopyEvents {
         self.state.lock().stopping
     }
 
+    /// Applies `change` to every inbox, and wakes the waiters if one has become urgent.
     fn for_all(&self, mut change: impl FnMut(&mut Inbox)) {
-        let mut is_news = false;
+        let mut has_become_urgent = false;
         for inbox in self.state.lock().inboxes.values_mut() {
             let was_urgent = inbox.urgent;
             change(inbox);
-            is_news |= inbox.urgent && !was_urgent;
+            has_become_urgent |= inbox.urgent && !was_urgent;
         }
         // A batch wakes the waiters once, not once per copy.
-        if is_news {
+        if has_become_urgent {
             self.wake.notify_all();
         }
     }
@@ -345,8 +347,10 @@ impl Inbox {
     }
 
     fn take(&mut self, max: usize) -> PendingReport {
+        // Events that do not fit into this report must not wait for the next heartbeat.
         self.urgent = self.by_replica.len() > max;
-        if std::mem::take(&mut self.overflowed) {
+        if self.overflowed {
+            self.overflowed = false;
             return PendingReport::Full;
         }
         PendingReport::Incremental(std::iter::from_fn(|| self.by_replica.pop_first()).take(max).collect())

@@ -37,6 +37,7 @@ const STATE_NAMES: [(DiskState, &str); 4] = [
 /// The recorded state of a disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct DiskRecord {
+    /// The disk's own id, which merely has the same form as a cluster's.
     disk: ClusterId,
     state: DiskState,
     root: PathBuf,
@@ -65,7 +66,7 @@ struct State {
 #[derive(Debug)]
 struct MissingDisk {
     reason: String,
-    /// The disk that was last seen in its directory.
+    /// The id of the disk that was last seen in its directory, if any. `DiskSet::appeared` offers only another one.
     tried: Option<ClusterId>,
 }
 
@@ -127,19 +128,21 @@ impl DiskSet {
         Ok(DiskState::Removed)
     }
 
-    /// Returns why a start must not make a new disk of this directory.
+    /// Returns why the directory seems to have lost its disk, so that a start must not make a new disk of it. Returns
+    /// `None` if it has a disk's identity file, or may become a new disk.
     fn why_absent(&self, root: &Path) -> Option<String> {
         if self.disk.read_whole(&root.join(IDENTITY_FILE)).is_ok_and(|mark| mark.starts_with(b"mooseng")) {
             return None;
         }
-        let before = self.inner.lock().mount_points.of(root);
-        if let Some(point) = Mounts::read().missing(root, before.as_deref()) {
+        let earlier_mount_point = self.inner.lock().mount_points.of(root);
+        if let Some(point) = Mounts::read().missing(root, earlier_mount_point.as_deref()) {
             return Some(not_mounted(&point));
         }
-        // A deleted directory is no mount point, and is created again.
+        // A directory that once held a disk and has no identity file is probably an empty mount point. If it has been
+        // deleted, it is no mount point, and is created again.
         let is_deleted = self.disk.device(root).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         let reason = "the disk is not mounted or cannot be read: mount it, or mount a new one and run `mooseng disk replace DIR` on its machine";
-        (before.is_some() && !is_deleted).then(|| reason.to_owned())
+        (earlier_mount_point.is_some() && !is_deleted).then(|| reason.to_owned())
     }
 
     fn state_of(&self, id: Option<ClusterId>) -> DiskState {
@@ -157,6 +160,7 @@ impl DiskSet {
     /// Returns the state of a missing disk that is now mounted. It does so only once per mount, because the caller then
     /// scans the disk, and repeating a scan that fails would be costly.
     pub(crate) fn appeared(&self, root: &Path) -> Option<DiskState> {
+        // Only a missing disk can appear, so the directories of the others are not read.
         self.why_missing(root)?;
         let id = read_disk_id(&*self.disk, root);
         let tried = std::mem::replace(&mut self.inner.lock().missing.get_mut(root)?.tried, id);
@@ -170,9 +174,9 @@ impl DiskSet {
         if force || read_disk_id(&*self.disk, root).is_some() {
             return Ok(());
         }
-        let before = self.inner.lock().mount_points.of(root);
+        let earlier_mount_point = self.inner.lock().mount_points.of(root);
         let mounts = Mounts::read();
-        match mounts.missing(root, before.as_deref()) {
+        match mounts.missing(root, earlier_mount_point.as_deref()) {
             Some(point) => Err(not_mounted(&point)),
             // Only `/` has no parent.
             None if mounts.point_of(root).parent().is_none()
@@ -244,6 +248,7 @@ impl DiskSet {
         let id = read_disk_id(&*self.disk, root);
         let mut inner = self.inner.lock();
         inner.missing.remove(root);
+        // If the disk's id cannot be read, that of the directory's earlier record is used.
         let earlier = inner.records.iter().find(|record| record.root == root).map(|record| record.disk);
         let id = id.or(earlier);
         let mut records = inner.records.clone();
@@ -268,15 +273,17 @@ fn encode(records: &[DiskRecord]) -> String {
 
 fn decode(text: &str) -> Option<Vec<DiskRecord>> {
     let mut lines = text.lines();
-    lines.next().filter(|line| *line == FIRST_LINE)?;
-    let records = |line: &str| {
+    if lines.next() != Some(FIRST_LINE) {
+        return None;
+    }
+    let parse_record = |line: &str| {
         let mut fields = line.splitn(3, ' ');
         let disk = ClusterId::parse(fields.next()?)?;
         let word = fields.next()?;
         let (state, _) = STATE_NAMES.iter().find(|(_, name)| *name == word)?;
         Some(DiskRecord { disk, state: *state, root: fields.next()?.into() })
     };
-    lines.map(records).collect()
+    lines.map(parse_record).collect()
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<DiskRecord>, StartError> {

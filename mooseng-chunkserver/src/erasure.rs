@@ -1,4 +1,7 @@
 //! Encodes shards from a full copy, and rebuilds shards or chunk data from shards. Does no I/O.
+//!
+//! A *row* is a run of consecutive blocks of a chunk, one for each data shard. Each parity shard has one block for each
+//! row. Shard indexes start at 1, with the data shards first; the coder counts from 0.
 
 use std::collections::BTreeMap;
 
@@ -68,9 +71,9 @@ impl ShardPieces {
             let position = |index: u8| usize::from(index.wrapping_sub(1));
             let present: Vec<_> =
                 pieces.iter().map(|(index, piece)| (position(*index), piece.as_slice())).collect();
-            let mut lost: Vec<_> =
+            let mut outputs: Vec<_> =
                 lost.iter_mut().map(|(index, piece)| (position(*index), piece.as_mut_slice())).collect();
-            coder(self.code)?.rebuild(&present, &mut lost).ok()?;
+            coder(self.code)?.rebuild(&present, &mut outputs).ok()?;
         }
         let mut all: BTreeMap<u8, Vec<u8>> = pieces.into_iter().chain(lost).collect();
         wanted.iter().map(|index| all.remove(index)).collect()
@@ -83,7 +86,7 @@ impl ShardPieces {
     }
 }
 
-/// Interleaves the blocks of the data shards into chunk order.
+/// Interleaves the blocks of the data shards, which have `length` bytes each, into chunk order.
 fn join(shards: &[Vec<u8>], length: usize) -> Vec<u8> {
     let mut chunk = Vec::with_capacity(shards.len() * length.next_multiple_of(BLOCK));
     for from in (0..length).step_by(BLOCK) {
@@ -94,9 +97,10 @@ fn join(shards: &[Vec<u8>], length: usize) -> Vec<u8> {
             chunk.resize(chunk.len().next_multiple_of(BLOCK), 0);
         }
     }
-    let last = length % BLOCK;
-    if last != 0 {
-        chunk.truncate(chunk.len() - BLOCK + last);
+    // The padding of the very last block is removed again.
+    let short_block_length = length % BLOCK;
+    if short_block_length != 0 {
+        chunk.truncate(chunk.len() - BLOCK + short_block_length);
     }
     chunk
 }

@@ -85,6 +85,7 @@ fn surplus_of(from: &Space, spaces: &[Space], percent: u64) -> Option<Surplus> {
     if from.device == to.device || from.share() <= to.share() + percent * 100 {
         return None;
     }
+    // The two shares, `used / total`, are compared by cross-multiplication, which avoids rounding.
     let stays_fuller = |copies: &u64| {
         let moved = copies * CHUNK_SIZE;
         let remaining = u128::from(from.used_bytes.saturating_sub(moved)) * u128::from(to.total_bytes);

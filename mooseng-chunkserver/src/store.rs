@@ -146,6 +146,7 @@ impl Store {
             } else if let Err(error) =
                 disk.prepare().and_then(|()| index_disk(disk, &open_copies, &mut index))
             {
+                // A lack of file descriptors is no fault of the disk, so it ends the start instead.
                 if disk::errors::out_of_files(&error) {
                     return Err(error);
                 }
@@ -234,7 +235,7 @@ impl Store {
         if fast.iter().any(Space::fits_a_chunk) { fast } else { [fast, slow].concat() }
     }
 
-    /// Places a copy on a disk that accepts new copies.
+    /// Adds a chunk for a new copy to the index, on the disk that the copy `like` would get. `make` creates the chunk.
     fn place(
         &self,
         index: &mut Index,
@@ -248,8 +249,12 @@ impl Store {
         let place = placement::choose(like, &self.spaces());
         let disk =
             place.and_then(|place| self.disks.get(place)).ok_or(StoreError::NoSpace { part: replica })?;
-        // The first write can free space by purging the quarantine.
-        if disk.space().bytes_for_new_copies() == 0 && disk.quarantine().totals().0 == 0 {
+        // A full disk is refused only if its quarantine is empty, because the first write can purge that for space.
+        let has_quarantined_bytes = || {
+            let (bytes, _) = disk.quarantine().totals();
+            bytes > 0
+        };
+        if disk.space().bytes_for_new_copies() == 0 && !has_quarantined_bytes() {
             return Err(disk.space().refusal(replica));
         }
         let placed = Arc::new(make(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
@@ -369,7 +374,8 @@ impl Store {
             if self.events.admit_or_report_fully(disk.copies()) {
                 let number = self.number(disk);
                 let index = self.lock();
-                // Under the lock, so that no event follows that of a replacement on another disk.
+                // The index stays locked, so that a `Lost` event cannot follow the event of a replacement on another
+                // disk.
                 for replica in index.ids_after(number, None, usize::MAX) {
                     self.events.record(replica, CopyEvent::Lost);
                 }
@@ -426,9 +432,9 @@ fn index_disk(
 ) -> io::Result<()> {
     let found = recovery::scan::scan_disk(disk)?;
     let recovered = found.iter().filter(|found| found.dirty).count();
-    let lost = !disk.kept_all_writes();
+    let may_have_lost_writes = !disk.kept_all_writes();
     for found in found.into_iter().chain(recovery::records::records(disk)) {
-        let chunk = match Chunk::found(&found, Arc::clone(disk), Arc::clone(open_copies), lost) {
+        let chunk = match Chunk::found(&found, Arc::clone(disk), Arc::clone(open_copies), may_have_lost_writes) {
             Ok(chunk) => Arc::new(chunk),
             Err(StoreError::Disk { source, .. }) => return Err(source),
             // The copy has been moved aside and reported.
@@ -450,7 +456,7 @@ fn index_disk(
     disk.write_mount_marker();
     if recovered > 0 {
         let disk = disk.root().display();
-        tracing::warn!(%disk, copies = recovered, all_in_doubt = lost, "recovered copies that were dirty when the server last stopped");
+        tracing::warn!(%disk, copies = recovered, all_in_doubt = may_have_lost_writes, "recovered copies that were dirty when the server last stopped");
     }
     Ok(())
 }

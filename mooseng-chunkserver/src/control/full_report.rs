@@ -1,6 +1,9 @@
 //! Builds the pages of a full report one at a time, in ascending order of the copies.
 //!
 //! A page shows its copies as they are when it is built. Changes since the report began follow it as events.
+//!
+//! A full report tells a master about all copies of this server: first the intact ones, then the *salvageable* ones,
+//! which are damaged but still have readable blocks.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,7 @@ pub(super) const REPORT_MAX: usize = 10_000;
 pub(super) struct FullReport {
     /// The events that were queued when the report began. It replaces them, and takes over their `verified` flags.
     unreported: BTreeMap<ReplicaId, CopyEvent>,
-    /// The last copy so far.
+    /// The last intact copy that has been listed; `None` before the first page.
     after: Option<ReplicaId>,
     /// The damaged copies that are still to be sent; `None` until all intact copies have been listed.
     salvageable: Option<Vec<(ReplicaId, Salvageable)>>,
@@ -39,6 +42,7 @@ impl FullReport {
             };
             page.chunks = copies.iter().map(|copy| status(copy, verified(copy))).collect();
             self.after = copies.last().map(|copy| copy.replica);
+            // A page that is not full ends the intact copies.
             self.salvageable = (copies.len() < REPORT_MAX).then(|| store.list_salvageable());
         }
         if let Some(left) = &mut self.salvageable {

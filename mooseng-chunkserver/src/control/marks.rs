@@ -1,4 +1,7 @@
-//! Keeps a mark of each cell's latest state. Masters that were restored from a backup recognize that by these marks.
+//! Keeps a *mark* for each cell: the latest position in the cell's history that its leader has told this server.
+//!
+//! The server sends the marks back to the masters. Masters that find a mark ahead of their own state thereby learn that
+//! they were restored from a backup (`docs/design/restore.md`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +31,7 @@ impl Marks {
         let mut known = self.0.lock();
         for mark in marks {
             if known.get(&mark.cell).is_none_or(|known| known.epoch <= mark.epoch) {
-                // A slice would keep the connection's buffer alive.
+                // The bytes are copied, because they are a slice of the connection's buffer and would keep it alive.
                 let position = mark.position.to_vec().into();
                 known.insert(mark.cell, pb::TimelineMark { position, ..*mark });
             }
@@ -54,6 +57,7 @@ pub(crate) struct MarkFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     stored: Vec<pb::TimelineMark>,
+    /// Before this time, only a new timeline causes a write.
     next_write: Duration,
     /// Whether the last write has failed. Only the first failure in a row is logged.
     has_failed: bool,
@@ -78,9 +82,9 @@ impl MarkFile {
     /// Stores changed marks: at once if a timeline has begun, and otherwise at intervals.
     pub(crate) fn update(&mut self, marks: &Marks, now: Duration) {
         let reply = pb::HeartbeatReply { marks: marks.with(&[]), ..Default::default() };
-        let is_new =
+        let has_new_timeline =
             reply.marks.iter().map(|mark| mark.timeline).ne(self.stored.iter().map(|mark| mark.timeline));
-        if reply.marks == self.stored || (now < self.next_write && !is_new) {
+        if reply.marks == self.stored || (now < self.next_write && !has_new_timeline) {
             return;
         }
         let body = reply.encode_to_vec();

@@ -14,7 +14,9 @@ use mooseng_protocol::pb;
 pub(crate) struct MasterList {
     disk: Arc<dyn Disk>,
     file: KnownMasters,
+    /// The masters in the configuration file.
     configured: Vec<String>,
+    /// The masters that a leader has last named, or after a start those of the stored list.
     addresses: BTreeSet<String>,
     /// Masters that followers have named since the root cell's leader last replied.
     hinted: BTreeSet<String>,

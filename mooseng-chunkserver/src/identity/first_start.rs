@@ -35,15 +35,15 @@ pub(crate) fn open(
     super::clones::check(disk, &config.data)?;
     match read_id(disk, &config.data.join(SERVER_UUID_FILE))? {
         None => {
-            // Cloned machines, and the servers of one machine, have the same host name.
+            // Cloned machines, and the servers of one machine, have the same host name, so 24 random bits follow it.
             let name = format!("{}-{:06x}\n", host::name(), entropy.next_u64() >> 40);
             let path = config.data.join(NAME_FILE);
             disk.write_whole(&path, name.as_bytes()).map_err(|error| path_error(&path, &error))?;
             inherit_from_disks(disk, config, configured)?;
         }
         Some(server) => {
-            if let Some((known, configured)) =
-                read_id(disk, &config.data.join(CLUSTER_ID_FILE))?.zip(configured)
+            if let Some(known) = read_id(disk, &config.data.join(CLUSTER_ID_FILE))?
+                && let Some(configured) = configured
                 && known != configured
                 && is_unused(disk, config, configured, server)
             {
@@ -73,6 +73,8 @@ fn inherit_from_disks(
             root.display()
         )));
     }
+    // The lock fails with a named error if another process uses the disk; its identity must not be taken then. An I/O
+    // error is ignored here, because it takes only that disk out of service.
     if let Err(in_use @ StartError::Named { .. }) = lock_disk(disk, root) {
         return Err(in_use);
     }
@@ -101,6 +103,7 @@ pub(crate) fn preview(disk: &dyn Disk, config: &mut Config) -> Result<(), StartE
     let server = read_id(disk, &config.data.join(SERVER_UUID_FILE))?;
     let known = read_id(disk, &config.data.join(CLUSTER_ID_FILE))?;
     let configured = ClusterId::parse(&config.cluster_id);
+    // A start would move an unused server to the configured cluster, so its stored cluster id does not count.
     let is_correction =
         configured.zip(server).is_some_and(|(to, server)| is_unused(disk, config, to, server));
     let known = if is_correction { None } else { known };
@@ -125,7 +128,7 @@ fn owner(cluster: ClusterId, server: ServerUuid) -> String {
     format!("cluster {cluster}\nserver {server}\n")
 }
 
-/// Returns the mark of a disk if it names this cluster and server.
+/// Returns a disk's *mark*, the text of its identity file, if it names this cluster and server.
 fn mark_of(disk: &dyn Disk, root: &Path, cluster: ClusterId, server: ServerUuid) -> Option<String> {
     let mark = String::from_utf8(disk.read_whole(&root.join(IDENTITY_FILE)).ok()?).ok()?;
     mark.contains(&owner(cluster, server)).then_some(mark)
@@ -133,6 +136,7 @@ fn mark_of(disk: &dyn Disk, root: &Path, cluster: ClusterId, server: ServerUuid)
 
 /// Whether no master has accepted this server, and no disk holds copies of a cluster other than `to`.
 fn is_unused(disk: &dyn Disk, config: &Config, to: ClusterId, server: ServerUuid) -> bool {
+    // The epoch file exists once a master has accepted the server.
     let epoch = disk.read_whole(&config.data.join(EPOCH_FILE));
     let is_free = |root: &Path| mark_of(disk, root, to, server).is_some() || has_no_copies(disk, root);
     epoch.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -141,13 +145,13 @@ fn is_unused(disk: &dyn Disk, config: &Config, to: ClusterId, server: ServerUuid
 
 /// Whether no directory directly below the root has a file of a copy. A disk that cannot be listed may have some.
 fn has_no_copies(disk: &dyn Disk, root: &Path) -> bool {
-    let all = |directory: &Path, holds: &dyn Fn(&Path) -> bool| match disk.list(directory) {
+    let all_entries = |directory: &Path, holds: &dyn Fn(&Path) -> bool| match disk.list(directory) {
         Ok(entries) => entries.iter().all(|entry| holds(entry)),
         Err(error) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
     };
     let is_other_file =
         |file: &Path| file.extension().is_none_or(|extension| extension != "data" && extension != "meta");
-    all(root, &|entry| entry.ends_with("lost+found") || all(entry, &is_other_file))
+    all_entries(root, &|entry| entry.ends_with("lost+found") || all_entries(entry, &is_other_file))
 }
 
 /// Moves the server and its empty disks to another cluster. The server's own file changes last, so that an interrupted

@@ -31,9 +31,9 @@ const AHEAD_MAX: usize = 128;
 #[derive(Debug)]
 struct Section {
     length: u32,
-    /// `None` once it is known to be zeros.
+    /// Where the source has it; `None` once it is known to be zeros.
     source: Option<Place>,
-    /// `None` once the base is known to lack it.
+    /// Where the base has it; `None` once the base is known to lack it, or to have other bytes there.
     base: Option<Place>,
     /// The digest at the source; that of zeros until the source has sent another.
     digest: Digest,
@@ -51,7 +51,9 @@ enum Phase {
 /// One request, for the digests or the data of some sections.
 #[derive(Debug)]
 struct Step {
+    /// The position in `Delta::replicas` of the replica that is asked.
     replica: usize,
+    /// Positions in `Delta::sections`.
     sections: Vec<usize>,
     /// Where they are in the replica. Data has a single range.
     ranges: Vec<pb::ByteRange>,
@@ -236,7 +238,8 @@ impl Delta {
         self.steps.front().map(|step| self.request_for(step))
     }
 
-    /// Returns the later requests for the same replica, among those for the next `bytes_max` bytes from the source.
+    /// Returns the later requests to the replica of the next one, so that they can be sent ahead. It looks only as far
+    /// as the next `bytes_max` bytes from the source. Requests to the base are never sent ahead.
     pub(crate) fn following(&self, bytes_max: usize) -> Vec<pb::ReadChunkRequest> {
         let Some(next) = self.steps.front() else { return Vec::new() };
         if self.reads_base() {
@@ -244,11 +247,11 @@ impl Delta {
         }
         let mut bytes = 0;
         let remote = self.steps.iter().skip(1).filter(|step| step.replica < self.first_of_base);
-        let near = remote.take_while(|step| {
+        let within_limit = remote.take_while(|step| {
             bytes += self.reply_bytes(step);
             bytes <= bytes_max
         });
-        near.filter(|step| step.replica == next.replica)
+        within_limit.filter(|step| step.replica == next.replica)
             .take(AHEAD_MAX)
             .map(|step| self.request_for(step))
             .collect()
@@ -391,9 +394,11 @@ impl Delta {
     /// Returns the next bytes of the chunk if they are ready, and whether they are its last.
     pub(crate) fn next_output(&mut self) -> Option<(Vec<u8>, bool)> {
         static HOLE: [u8; BLOCK as usize] = [0; BLOCK as usize];
+        // A comparison that is still undecided may end without any data.
         if self.compares {
             return None;
         }
+        // Sections of zeros need no request, so they are added here, a bounded amount at a time.
         while self.output.len() < self.row_bytes.max(READ_LENGTH as usize)
             && let Some(zeros) = self.sections.get(self.assembled).filter(|section| section.source.is_none())
         {

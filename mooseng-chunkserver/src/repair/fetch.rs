@@ -12,6 +12,9 @@
 //!
 //! A range that is damaged on one source is read from the command's spare sources. If too few can supply all of it, it
 //! is fetched one block at a time.
+//!
+//! A *clone* is a fetch whose source is a chunk with another id (`fetch/clone.rs`). One from another cell may run as a
+//! *delta*, which reads only the bytes that a nearby chunk lacks (`delta.rs`).
 
 mod clone;
 mod error;
@@ -51,7 +54,7 @@ pub struct Fetch {
     command: schema::CopyChunk,
     /// The copy that is being written; `None` before `open`, and once it has been taken for publishing or discarded.
     incoming: Option<StagedCopy>,
-    /// Pieces gathered from shards, which are read in turn.
+    /// The pieces of the current range from the shards, which are read in turn; `None` if the source is not shards.
     gathered: Option<ShardPieces>,
     /// The patches to apply over the source.
     patch: Option<Patches>,
@@ -59,6 +62,7 @@ pub struct Fetch {
     delta: Option<Delta>,
     /// Bytes received from the source, as opposed to a delta's base.
     received_bytes: u64,
+    /// The shards that this fetch rebuilds for other servers, besides its own.
     deliveries: Deliveries,
     /// The length of the longest shard read.
     shard_length: u64,
@@ -74,7 +78,7 @@ pub struct Fetch {
     found_damage: bool,
     /// Sources that have failed to supply the current range.
     failures: usize,
-    /// Below this length, each request is for one block.
+    /// While `length` is below this, each request is for one block. It is 0 until a range has failed on all sources.
     by_block_until: u64,
     /// Whether a complete copy in memory is published with others.
     is_batched: bool,
@@ -200,8 +204,8 @@ impl Fetch {
     /// Returns the offset and the length to read next from each shard, when decoding.
     fn shard_range(&self) -> Option<(u64, u64)> {
         let code = self.gathered.as_ref()?.code();
-        let is_whole = self.replica().is_full_copy();
-        Some(if is_whole {
+        Some(if self.replica().is_full_copy() {
+            // `length` counts bytes of the chunk, and each row of the chunk is one block of a shard.
             let rows = rows_per_request(code, self.read_length());
             (self.length.div_ceil(code.row_bytes()) * BLOCK_SIZE, rows * BLOCK_SIZE)
         } else {
@@ -412,15 +416,16 @@ impl Fetch {
         let is_damage = matches!(error, CallError::Chunk { cause: ChunkCause::Damaged, .. });
         if let Some(delta) = &mut self.delta {
             self.found_damage |= is_damage && !delta.reads_base();
-            // Only a whole read can use parity, or combine the intact blocks of damaged copies.
-            let has_spares = self.found_damage || self.gathered.is_some();
+            // If the delta gives up, a whole read may still succeed: only that can use parity, or combine the intact
+            // blocks of damaged copies.
+            let may_read_whole = self.found_damage || self.gathered.is_some();
             if delta.failed() {
                 return true;
             }
-            if has_spares {
+            if may_read_whole {
                 self.delta = None;
             }
-            return has_spares;
+            return may_read_whole;
         }
 
         self.found_damage |= is_damage;
@@ -439,7 +444,8 @@ impl Fetch {
             return true;
         }
 
-        // No source has the whole range intact, but each block may be intact on one of them.
+        // All sources have failed for this range. After damage, each block may still be intact on one of them, so the
+        // range is read again by block, unless that is what has just failed.
         if self.length < self.by_block_until || !self.found_damage {
             return false;
         }
@@ -495,6 +501,7 @@ fn report_failure(events: &CopyEvents, replica: ReplicaId, source: &str, error: 
 
 impl Drop for Fetch {
     fn drop(&mut self) {
+        // If no copy was published, the entry that `prepare` added to the store's index is removed again.
         self.chunk.cancel_placement();
         self.store.remove_if_gone(&self.chunk);
     }

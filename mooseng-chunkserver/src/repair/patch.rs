@@ -1,5 +1,9 @@
 //! Applies a stack of patches to the data of the chunk underneath them, and keeps only some ranges if the result is a
 //! patch too (`docs/design/patches.md`). Does no I/O.
+//!
+//! A *patch* is a chunk that stores only some ranges, and hides those ranges of whatever lies below it. The *base* is
+//! the chunk underneath all patches. The result is built one *span* at a time: the range that one read of the base
+//! covers.
 
 use std::ops::Range;
 
@@ -67,6 +71,7 @@ impl Patches {
             end = end.max(taken.last().map_or(0, |range| range.end));
             sources.push((source.clone(), taken));
         }
+        // The base supplies what is left, but only up to the length that the lowest patch gives for it.
         let from_base =
             within(&wanted, 0..command.patch.as_ref().map_or(u32::MAX, |patch| patch.below_length));
         Ok(Some(Self { sources, from_base, end, is_partial, span: None }))
@@ -96,6 +101,8 @@ impl Patches {
         let limit = (from + max_length) as u32;
         let from = from as u32;
         let from_base = within(&self.from_base, from..from + base.len() as u32);
+        // The span reaches to the end of the patched ranges, as far as `limit` allows, or else to that of the base's
+        // bytes.
         let end = self.end.clamp(from, limit).max(from_base.last().map_or(0, |range| range.end));
         let mut bytes = vec![0; (end - from) as usize];
         for range in from_base {
@@ -115,7 +122,8 @@ impl Patches {
 
     /// Returns the address to read from, if the span still lacks patch data.
     pub(crate) fn source(&self) -> Option<&str> {
-        self.next()?.0.addresses.first().map(String::as_str)
+        let (patch, _) = self.next()?;
+        patch.addresses.first().map(String::as_str)
     }
 
     /// Moves on to the next server that has the patch. Returns `false` if there is none.
@@ -153,8 +161,8 @@ impl Patches {
 
     /// Applies the source's bytes at `offset`. Returns `false` if they lack the start of the requested data.
     pub(crate) fn take(&mut self, offset: u32, piece: &[u8]) -> bool {
-        let Some(Span { from, bytes, missing: all }) = &mut self.span else { return false };
-        let Some((_, missing)) = all.last_mut() else { return false };
+        let Some(Span { from, bytes, missing: by_source }) = &mut self.span else { return false };
+        let Some((_, missing)) = by_source.last_mut() else { return false };
         let received = offset..offset.saturating_add(piece.len() as u32);
         if !missing.first().is_some_and(|next| received.contains(&next.start)) {
             return false;
@@ -164,7 +172,7 @@ impl Patches {
             bytes[(range.start - *from) as usize..][..new.len()].copy_from_slice(new);
         }
         missing.remove(received);
-        all.retain(|(_, ranges)| !ranges.is_empty());
+        by_source.retain(|(_, ranges)| !ranges.is_empty());
         true
     }
 

@@ -17,7 +17,8 @@ use crate::config::Config;
 pub(crate) struct Credentials {
     /// `None` without the cluster key. Only callers with a certificate are admitted then.
     pub(crate) keys: Option<Keyring>,
-    /// Take the place of `keys`, so that a restore can read the backups.
+    /// Keys that are derived from the token key, and admit only masters. A master that is being restored reads the
+    /// backups with them: it can have no certificate yet, because the CA is in the backup.
     pub(crate) restore_keys: Keyring,
     pub(crate) token_key: TokenKey,
     pub(crate) endpoint: Arc<Endpoint>,
@@ -29,7 +30,9 @@ impl Credentials {
     pub(crate) fn open(config: &Config, shared: Option<Arc<NodeTls>>) -> Result<Self, ConfigError> {
         let path = config.certificate_path();
         let bad = |problem: String| ConfigError::value("certificate_file", problem);
-        let secret = (config.key_file.exists() || !path.exists()).then(|| config.read_key()).transpose()?;
+        // If neither file exists, reading the key gives the error.
+        let uses_key = config.key_file.exists() || !path.exists();
+        let secret = if uses_key { Some(config.read_key()?) } else { None };
         let options = NodeOptions {
             file: Some(path.clone()),
             region: config.region.clone(),
@@ -77,7 +80,8 @@ impl Credentials {
         Caller::with_endpoint(hello, key, Arc::clone(&self.endpoint), nonce).to(role)
     }
 
-    /// Whether a peer may change chunks, as far as its export goes. An unknown export may not.
+    /// Whether a peer's export lets it change chunks. A peer that is confined to no export may; one whose export is
+    /// read-only, or unknown to the policy, may not.
     pub(crate) fn may_change(&self, principal: &Principal) -> bool {
         principal.export().is_none_or(|id| {
             let policy = self.endpoint.node().policy();

@@ -86,6 +86,7 @@ impl Source for HostMonitor {
     }
 }
 
+/// Adds one server's samples to the total. A counter of the whole process is taken once instead of summed.
 fn add(total: &mut Samples, more: &Samples) {
     for (metric, series) in more.iter() {
         for (labels, value) in series {

@@ -34,7 +34,8 @@ struct RunningTasks {
 pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections, events: &CopyEvents) {
     let mut running = Vec::new();
     let mut balance = DiskBalancer::default();
-    // After an unclean shutdown the catalogue may be missing. Write it soon, but not during startup.
+    // After an unclean shutdown the catalogue may be missing. The count starts so that the first check comes after 30
+    // rounds: soon, but not during startup.
     for round in (ROUNDS_PER_CATALOGUE - 30).. {
         if events.stopping() {
             return;
@@ -43,7 +44,8 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         for (number, running) in running.iter().enumerate() {
             probe_and_purge(service, number, running);
             start_compaction(service, number, &running.compacting);
-            // A pass that is dated by a wrong clock would hide an overdue one.
+            // Until a leader has told its time, the clock may be wrong. A scrub pass with a wrong date would hide an
+            // overdue one.
             if service.cluster_clock.has_leader_replied() {
                 start_scrubber(service, number);
             }
@@ -58,6 +60,7 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         clean_idle(service);
         connections.expire(service.clock.monotonic());
         service.store.report_failed_disks();
+        // A setting of 0 turns balancing off.
         let percent = service.balance_percent.load(Ordering::Relaxed);
         balance.step(&service.store, service.clock.monotonic(), (percent > 0).then_some(percent));
         service.copier.trim(service.clock.monotonic());
@@ -79,6 +82,7 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
     if !disk.failed() {
         disk.tick(service.clock.monotonic(), pool.requests());
     }
+    // Each `swap` claims its task, and returns `true` if the task is still running from an earlier round.
     if !disk.failed() && !running.probing.swap(true, Ordering::AcqRel) {
         let disk = Arc::clone(disk);
         let done = Arc::clone(&running.probing);
@@ -117,7 +121,8 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
 /// Starts compacting a disk's containers on its threads unless already running.
 fn start_compaction(service: &Arc<Service>, number: usize, running: &Arc<AtomicBool>) {
     let Some(pool) = service.pools.get(number) else { return };
-    if running.swap(true, Ordering::AcqRel) {
+    let was_running = running.swap(true, Ordering::AcqRel);
+    if was_running {
         return;
     }
     let for_job = Arc::clone(service);

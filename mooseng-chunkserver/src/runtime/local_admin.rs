@@ -1,4 +1,7 @@
 //! Serves the socket on which root and the server's own user change its disks (`local.rs`).
+//!
+//! A *retired* disk is removed and no longer in the configuration. It only keeps its place in the server's lists until
+//! the next start.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -78,9 +81,9 @@ impl LocalAdmin {
                 this.requests.fetch_sub(1, Ordering::Relaxed);
             };
             // A connection that is over the limit, or gets no thread, is closed without a reply.
-            if self.requests.fetch_add(1, Ordering::Relaxed) >= REQUESTS_MAX
-                || threads.spawn("local-request", serve).is_err()
-            {
+            let in_progress = self.requests.fetch_add(1, Ordering::Relaxed);
+            let is_started = in_progress < REQUESTS_MAX && threads.spawn("local-request", serve).is_ok();
+            if !is_started {
                 self.requests.fetch_sub(1, Ordering::Relaxed);
             }
         }
@@ -173,6 +176,7 @@ impl LocalAdmin {
         self.service().store.disks().iter().find(|disk| disk.root() == root)
     }
 
+    /// Fails unless the directory of the request may be added as a disk.
     fn check(&self, request: &Request) -> Result<(), CallError> {
         let root = Path::new(&request.disk);
         let shown = &request.disk;
@@ -186,6 +190,8 @@ impl LocalAdmin {
         };
         let (found, real) =
             root.metadata().and_then(|metadata| Ok((metadata, root.canonicalize()?))).map_err(unreachable)?;
+        // The caller sends the device and inode that it sees at the path. If they differ, the server sees another
+        // mount.
         if request.seen_as != [found.dev(), found.ino()] {
             return Err(rejection(format!(
                 "the mount of {shown} has not reached the chunkserver's mount namespace: restart the chunkserver, and repeat this command"
@@ -196,6 +202,7 @@ impl LocalAdmin {
         let overlaps = |other: &&Path| {
             [root, &real].iter().any(|path| path.starts_with(other) || other.starts_with(path))
         };
+        // A new disk must neither contain nor lie within another, and must not contain the data directory.
         let data = self.config.data.starts_with(&real).then_some(self.config.data.as_path());
         if self.find(root).is_none()
             && let Some(other) = others.map(|other| other.root()).find(overlaps).or(data)

@@ -8,6 +8,8 @@
 //! still change; it detects that by checksum and retries with server-side verification. An encrypted
 //! connection copies the data instead, and releases the permit at once. A slow receiver gets the rest of its reply, and
 //! the replies queued behind it, from memory, because a writer that waits for a permit would drop this server's copy.
+//!
+//! A *read permit* keeps writers away from a copy. Each `FileBytes` holds one until it is dropped.
 
 mod file_payload;
 mod reply;
@@ -93,6 +95,7 @@ struct State {
 /// Bytes of a file to which the socket may still refer.
 #[derive(Debug)]
 struct Unconsumed {
+    /// Held only for its read permit.
     _bytes: FileBytes,
     /// The stream position of its end.
     end: u64,
@@ -116,14 +119,14 @@ impl Outbox {
         let request =
             InFlight { header, entered: self.rpc_metrics.enter(header.kind, self.clock.monotonic()) };
         self.release_consumed(true);
-        let read = usize::from(is_read(request));
+        let new_reads = usize::from(is_read(request));
         let full = |state: &mut State| {
-            state.in_flight >= IN_FLIGHT_MAX || state.reads_in_flight + read > READS_IN_FLIGHT_MAX
+            state.in_flight >= IN_FLIGHT_MAX || state.reads_in_flight + new_reads > READS_IN_FLIGHT_MAX
         };
         let mut state = self.lock();
         self.ended.wait_while(&mut state, full);
         state.in_flight += 1;
-        state.reads_in_flight += read;
+        state.reads_in_flight += new_reads;
         request
     }
 
@@ -176,8 +179,8 @@ impl Outbox {
         self.send_pending(true);
     }
 
-    /// Tells the peer that `request` is progressing, if that is possible without waiting. Otherwise the peer is receiving
-    /// replies, or has yet to read the earlier reports.
+    /// Tells the peer that `request` is progressing, if that is possible without waiting. Otherwise nothing is sent,
+    /// and nothing needs to be: the peer is receiving replies, or has yet to read the earlier reports.
     pub(crate) fn report_progress(&self, request: InFlight) {
         let state = self.lock();
         if state.busy || state.broken || !state.pending.is_empty() {
@@ -185,7 +188,7 @@ impl Outbox {
         }
         let mut writer = self.lock_writer();
         if writer.socket().wait_writable(Duration::ZERO).unwrap_or(false) {
-            // The reply will find a broken connection too.
+            // An error is ignored, because sending the reply will find the broken connection too.
             drop(writer.send_progress_report(request.header));
         }
     }
@@ -228,6 +231,7 @@ impl Outbox {
     /// Runs the sender thread, which does all sends that may block. Returns after [`Outbox::close`].
     pub(crate) fn send_until_closed(&self) {
         loop {
+            // This thread waits while another is sending, or while the queue is empty and the outbox open.
             let idle = |state: &mut State| state.busy || state.pending.is_empty() && !state.closed;
             let mut state = self.lock();
             if state.unconsumed.is_empty() {
@@ -238,6 +242,7 @@ impl Outbox {
             if state.pending.is_empty() && state.closed && !state.busy {
                 return;
             }
+            // The timed wait has ended without work to do.
             if state.busy || state.pending.is_empty() {
                 drop(state);
                 self.release_consumed(false);
@@ -256,27 +261,26 @@ impl Outbox {
             return;
         }
         // A receiver that sends a request with none outstanding has consumed all replies.
-        let all = state.broken || new_request && state.in_flight == 0;
+        let releases_all = state.broken || new_request && state.in_flight == 0;
         // While another thread is sending, `u64::MAX` counts nothing as acknowledged, and a later call checks again.
         let unsent = match self.writer.try_lock() {
-            Some(writer) if !all => writer.socket().unsent_bytes(),
+            Some(writer) if !releases_all => writer.socket().unsent_bytes(),
             _ => u64::MAX,
         };
         let acknowledged = state.sent_bytes.saturating_sub(unsent);
         let mut consumed = Vec::new();
         while let Some(first) = state.unconsumed.front() {
             let age = first.sent.elapsed();
-            let releasable = all
-                || first.end <= acknowledged && age >= CONSUMED_AFTER
-                || age >= CONSUME_TIMEOUT
-                || state.unconsumed.len() > UNCONSUMED_MAX;
+            let is_consumed = first.end <= acknowledged && age >= CONSUMED_AFTER;
+            let is_over_limit = age >= CONSUME_TIMEOUT || state.unconsumed.len() > UNCONSUMED_MAX;
+            let releasable = releases_all || is_consumed || is_over_limit;
             if !releasable {
                 break;
             }
             consumed.extend(state.unconsumed.pop_front());
         }
         drop(state);
-        // Releasing a permit takes its chunk's lock.
+        // Releasing a permit takes its chunk's lock, so it happens without that of the state.
         drop(consumed);
     }
 
@@ -294,6 +298,7 @@ impl Outbox {
                 _,
                 Reply::File(..) | Reply::Copied(..) | Reply::Remainder(..) | Reply::Echo(_) | Reply::Group(_),
             )) => false,
+            // `send` only begins a payload in memory, and returns what does not fit into the socket as a remainder.
             Some((_, Reply::Read(_, Some(_)))) => true,
             Some(_) => self.lock_writer().socket().wait_writable(Duration::ZERO).unwrap_or(false),
         }
@@ -427,7 +432,7 @@ impl Outbox {
         let unconsumed = std::mem::take(&mut state.unconsumed);
         let queued = std::mem::take(&mut state.pending);
         drop(state);
-        // Releasing a permit takes its chunk's lock.
+        // Releasing a permit takes its chunk's lock, so it happens without that of the state.
         drop(unconsumed);
         for (request, reply) in queued.into_iter().rev() {
             let reply = reply.into_memory();
@@ -435,6 +440,7 @@ impl Outbox {
         }
     }
 
+    /// Ends a request whose reply has been sent. The first failure also drops the queued replies and shuts the socket.
     fn sent(&self, request: InFlight, outcome: Outcome, sent: Result<(), TransportError>) {
         let outcome = if sent.is_ok() { outcome } else { Outcome::Lost };
         let mut state = self.lock();

@@ -62,6 +62,7 @@ impl Admin {
             let replica = convert::replica(copy.chunk, copy.index)?;
             Ok::<_, CallError>((replica, ChunkVersion::from_raw(copy.version), copy.until_unix_s, copy.disk))
         };
+        // A limit of 0 asks for the maximum.
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit != 0).unwrap_or(LIST_MAX);
         Ok(Self::List { after: request.after.map(key).transpose()?, limit: limit.min(LIST_MAX) })
     }
@@ -95,7 +96,10 @@ impl Admin {
     pub(crate) fn disk(&self, store: &Store) -> Result<Option<usize>, CallError> {
         match self {
             Self::List { .. } | Self::Measure(_) | Self::Scrub { .. } => Ok(None),
-            Self::Restore { replica, version } => Ok(Some(store.find_quarantined(*replica, *version)?.0)),
+            Self::Restore { replica, version } => {
+                let (disk, _) = store.find_quarantined(*replica, *version)?;
+                Ok(Some(disk))
+            }
         }
     }
 
@@ -126,6 +130,7 @@ impl Admin {
     ) -> Result<AdminReply, CallError> {
         match self {
             Self::Measure(copies) => {
+                // A copy that is missing or cannot be measured counts as empty.
                 let bytes = copies
                     .iter()
                     .filter_map(|id| store.find(*id)?.measure().ok())
@@ -183,7 +188,8 @@ pub(crate) fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
 }
 
 fn list(store: &Store, after: Option<&SortKey>, limit: usize) -> pb::ListQuarantineReply {
-    // Each disk may list the copy `after` again, and one more shows that the listing continues.
+    // Each disk is asked for two more than the limit: its first may be the copy `after` again, and one more shows that
+    // the listing continues.
     let mut all: Vec<_> = store
         .in_quarantine(after.map(|(replica, version, until, _)| (*replica, *version, *until)), limit + 2)
         .into_iter()

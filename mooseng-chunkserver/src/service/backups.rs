@@ -56,6 +56,7 @@ impl<'a> Backups<'a> {
 
     pub(crate) fn list(&self) -> pb::ListBackupsReply {
         let describe = |archive: Archive<'_>| {
+            // An archive whose header is unreadable is listed with an empty one.
             let (_, header) = archive.header().unwrap_or_default();
             pb::StoredBackup { header, id: archive.id, length_bytes: archive.length }
         };
@@ -89,6 +90,7 @@ impl<'a> Backups<'a> {
         if !is_id(id) {
             return Err(io::Error::other("the backup's id is invalid"));
         }
+        // The request that completes an archive is repeated if its reply was lost.
         if data.is_empty()
             && self.archives().iter().any(|archive| archive.id == *id && archive.length == *offset)
         {
@@ -118,14 +120,17 @@ impl<'a> Backups<'a> {
         let mut archives = self.archives();
         let length = request.data.len() as u64;
         loop {
-            let is_over =
+            let exceeds_share =
                 archives.iter().map(|archive| archive.length).sum::<u64>() + request.offset + length > limit;
-            if !is_over && dir.0.space().usable_bytes() >= length {
+            if !exceeds_share && dir.0.space().usable_bytes() >= length {
                 return Ok(());
             }
-            let helps = |archive: &Archive<'_>| is_over || archive.dir.0.root() == dir.0.root();
+            // If the share is exceeded, removing any archive helps. If only this disk is full, it must be one of this
+            // disk.
+            let helps = |archive: &Archive<'_>| exceeds_share || archive.dir.0.root() == dir.0.root();
+            // Position 0 is the newest archive.
             let Some(at) = archives.iter().rposition(helps).filter(|at| *at > 0) else {
-                let why = if is_over { "two backups exceed backup_space" } else { "its disks are full" };
+                let why = if exceeds_share { "two backups exceed backup_space" } else { "its disks are full" };
                 return Err(io::Error::other(why));
             };
             let oldest = archives.remove(at);
@@ -137,7 +142,7 @@ impl<'a> Backups<'a> {
         self.discard_unfinished();
         let expired = self.archives().into_iter().filter(|archive| request.ids.contains(&archive.id));
         let removed = expired.map(|archive| archive.dir.remove(&archive.id));
-        // A disk that fails does not hold up the others.
+        // All steps run before the first error is returned, so that a disk that fails does not hold up the others.
         let results: Vec<_> =
             removed.chain(self.writable().map(|dir| dir.set_servers(&request.servers))).collect();
         results.into_iter().collect()
@@ -148,7 +153,7 @@ impl<'a> Backups<'a> {
     }
 
     fn discard_unfinished(&self) {
-        // The next backup tries again.
+        // An error is ignored, because the next backup tries again.
         for dir in &self.0 {
             drop(dir.discard_unfinished());
         }

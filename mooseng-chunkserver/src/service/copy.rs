@@ -42,6 +42,7 @@ pub(crate) struct RangeCopy {
     pub(crate) length: usize,
     sources: Vec<pb::CopySource>,
     targets: Vec<(pb::ServerAddress, pb::WriteChunkRequest)>,
+    /// The erasure code of the destination; `None` if it is stored as full copies.
     code: Option<Code>,
 }
 
@@ -84,10 +85,15 @@ impl RangeCopy {
             return Err(rejected("it needs one chain, or one server per shard"));
         }
         let admit = |target: pb::CopyTarget| {
-            let (server, write) =
-                target.server.zip(target.write).ok_or_else(|| rejected("an empty target"))?;
+            let (Some(server), Some(write)) = (target.server, target.write) else {
+                return Err(rejected("an empty target"));
+            };
             let replica = convert::replica(write.chunk, write.part)?;
-            if !code.map_or(replica.is_full_copy(), |code| (1..=code.shards()).contains(&replica.index())) {
+            let matches_code = match code {
+                Some(code) => (1..=code.shards()).contains(&replica.index()),
+                None => replica.is_full_copy(),
+            };
+            if !matches_code {
                 return Err(rejected("a target does not match the code"));
             }
             if !tokens.check(&write.token, replica, now_unix_s)?.write {
@@ -128,11 +134,11 @@ impl RangeCopy {
     ) -> Result<Vec<Write>, CallError> {
         let write = |(server, mut request): (pb::ServerAddress, pb::WriteChunkRequest)| {
             let replica = convert::replica(request.chunk, request.part)?;
-            let encode = |code: Code| {
+            let make_shard = |code: Code| {
                 let mut shard = memory(data.len() / usize::from(code.data()));
                 encode(code, replica.index(), data, &mut shard).map(|()| shard)
             };
-            let shard = self.code.map(|code| encode(code).ok_or_else(|| rejected("the code"))).transpose()?;
+            let shard = self.code.map(|code| make_shard(code).ok_or_else(|| rejected("the code"))).transpose()?;
             request.checksums =
                 checksum::of_range(replica, request.offset.into(), shard.as_deref().unwrap_or(data));
             Ok(Write { server, request, shard })
@@ -144,6 +150,7 @@ impl RangeCopy {
 /// Computes a shard of whole rows.
 fn encode(code: Code, index: u8, data: &[u8], shard: &mut [u8]) -> Option<()> {
     for (row, block) in data.chunks(code.row_bytes() as usize).zip(shard.chunks_mut(BLOCK)) {
+        // A data shard's index selects a block of the row. A higher index is that of a parity shard.
         match row.chunks(BLOCK).nth(usize::from(index) - 1) {
             Some(data) => block.copy_from_slice(data),
             None => parity_block(code, index, row, block)?,
@@ -234,9 +241,11 @@ fn read_replica(
         ..Default::default()
     };
     from.read(server, &request, &mut |reply, payload| {
+        // A full copy (index 0) may be newer than requested. A shard is decoded with others, and must match exactly.
         if reply.version < source.version || (index > 0 && reply.version != source.version) {
             return Err(fault(ChunkCause::Stale, format!("{replica} has version {}", reply.version)));
         }
+        // The replica may end within the range, and the payload may begin before it.
         let stored = range.len().min(u64::from(reply.copy_length).saturating_sub(offset) as usize);
         let skipped = offset.checked_sub(reply.offset.into()).map(|skipped| skipped as usize);
         let bytes =

@@ -67,7 +67,7 @@ impl DiskAdmin {
     /// Executes the request.
     pub(crate) fn execute(&self, changes: DiskChanges<'_>) -> Result<DiskReply, CallError> {
         let Self::Set { root, state, force } = self else {
-            // The runtime adds its counters.
+            // The request is `List`. The runtime later adds its counters to the reply.
             let disks = listed_disks(changes.store, changes.scrubbers);
             let present = changes.store.disks().iter().filter(|disk| disk.state() != DiskState::Removed);
             let health = present.map(|disk| disk_health(disk)).collect();

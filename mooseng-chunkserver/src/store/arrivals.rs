@@ -1,5 +1,8 @@
 //! Publishes complete fetched copies. The small ones of a batch share one append to each disk's container, and the
 //! copies that they relocate share a bundle in the quarantine.
+//!
+//! An *arrival* is such a copy. It *relocates* a copy if it replaces one on another disk of this server. A *bundle* is
+//! one file in the quarantine that holds many packed copies.
 
 use std::sync::Arc;
 
@@ -25,7 +28,7 @@ pub(crate) struct FetchedCopy {
     pub(crate) relocation: Option<Relocation>,
 }
 
-/// The copy that an arrival relocates, with its lock held.
+/// The copy that an arrival relocates, with its lock held; `None` if it relocates none.
 type Leaving<'a> = Option<(&'a Relocation, MutexGuard<'a, State>)>;
 
 impl Store {
@@ -65,13 +68,15 @@ impl Store {
             tracing::debug!(%error, "failed to pack fetched copies together; publishing each on its own");
         }
         for (Packing { chunk, state, .. }, (leaving, is_published)) in packings.iter_mut().zip(&mut rest) {
-            // The old copy is present and locked, so it has kept its place in the index.
+            // An arrival that was packed is present. One that relocates a copy must also take that copy's place in the
+            // index, which the old copy still has, because it is present and locked.
             **is_published = state.phase == Phase::Present
                 && leaving.as_ref().is_none_or(|(old, _)| self.insert(chunk, Some(&old.chunk)).is_ok());
             if **is_published {
                 chunk.mark_verified(state, None);
             }
         }
+        // This unlocks the new copies. The old ones stay locked until they are quarantined.
         drop(packings);
         let mut replaced = Vec::new();
         for (leaving, is_published) in rest {
@@ -82,6 +87,7 @@ impl Store {
         self.quarantine_replaced(replaced);
     }
 
+    /// Quarantines the relocated copies: in bundles where possible, and the rest one by one.
     fn quarantine_replaced(&self, mut replaced: Vec<(&Relocation, MutexGuard<'_, State>)>) {
         let until_unix_s = replaced.iter().map(|(old, _)| old.until_unix_s).max().unwrap_or(0);
         for disk in self.disks.iter() {

@@ -26,7 +26,8 @@ pub(crate) struct DiskBalancer {
 }
 
 impl DiskBalancer {
-    /// Runs one round, aiming for disk usage within `percent` points. With `None`, no move starts.
+    /// Runs one round, which aims to bring the disks' usage within `percent` percentage points of each other. With
+    /// `None`, balancing is off: the marks are cleared, and no move starts.
     pub(crate) fn step(&mut self, store: &Store, now: Duration, percent: Option<u64>) {
         // A copy that has moved has a new `Chunk` on its new disk, so the marked one is no longer published.
         self.marked.retain(|chunk| chunk.published().is_some());

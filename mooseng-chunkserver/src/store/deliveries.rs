@@ -66,7 +66,8 @@ impl DeliveryReceiver {
         taken.inspect_err(|_| chunk.cancel_placement())
     }
 
-    /// Returns the file that this piece continues or begins.
+    /// Returns the staged shard that this piece continues, or a new one for offset 0. Any earlier delivery of the shard
+    /// leaves the map either way; `take` puts the shard back unless it is complete or has failed.
     fn resume(&self, chunk: &Arc<Chunk>, piece: &DeliveredPiece) -> Result<StagedCopy, StoreError> {
         let replica = chunk.id();
         let before = self.0.lock().remove(&replica);

@@ -75,6 +75,7 @@ impl Index {
     pub(super) fn insert(&mut self, chunk: Arc<Chunk>) {
         self.remove(chunk.id());
         let disk = number(&self.disks, &chunk);
+        // The entry is a placeholder for as long as the chunk exists.
         self.entries[disk].insert(IdleCopy::unusable(chunk.id(), disk));
         self.keep(chunk);
     }
@@ -89,7 +90,11 @@ impl Index {
     pub(super) fn remove(&mut self, replica: ReplicaId) {
         self.chunks.remove(&replica);
         // At most one set has the entry, so the search stops at the first removal.
-        self.entries.iter_mut().find_map(|entries| entries.remove(replica));
+        for entries in &mut self.entries {
+            if entries.remove(replica).is_some() {
+                break;
+            }
+        }
     }
 
     /// Returns up to `max` of a disk's copies after `after`, in order, including the unusable ones that have a chunk.
@@ -119,6 +124,7 @@ impl Index {
 
     /// Returns up to `max` usable copies of all disks after `after`, in order.
     pub(super) fn usable_after(&self, after: Option<ReplicaId>, max: usize) -> Vec<CopyInfo> {
+        // Each disk yields its copies in order. The heap has the next copy of each, and merges them.
         let mut disks: Vec<_> =
             (0..self.disks.len()).map(|number| self.usable_on(number, after).peekable()).collect();
         let firsts = disks.iter_mut().enumerate();
@@ -151,7 +157,8 @@ impl Index {
         let last_before = |before| {
             self.entries.iter().filter_map(|entries| Some(entries.last_before(before)?.id().chunk())).max()
         };
-        // A cell's ids are contiguous, and the one before that of its root directory is the lowest.
+        // The walk goes down from the highest chunk of all, one cell at a time. A cell's ids are contiguous and begin
+        // one below that of its root directory, so the last chunk before that id is the highest of an earlier cell.
         let of_previous_cell = |chunk: &ChunkId| {
             last_before(Some(ReplicaId::full_copy(ChunkId::from_raw(chunk.cell().root().raw() - 1))))
         };
@@ -176,8 +183,10 @@ impl Index {
     pub(super) fn sweep(&mut self) {
         let Self { disks, entries, chunks, .. } = self;
         chunks.retain(|_, chunk| {
+            // `get_mut` succeeds only if the index has the sole reference.
             let idle = Arc::get_mut(chunk).and_then(|chunk| IdleCopy::of(chunk, number(disks, chunk)));
             let Some(entry) = idle else { return true };
+            // The entry of a broken copy moves to the extra set at the end.
             let set = if entry.is_usable() { entry.disk() } else { disks.len() };
             if set != entry.disk() {
                 entries[entry.disk()].remove(entry.id());

@@ -194,6 +194,7 @@ impl Store {
         let chunks: Vec<_> = copies.keys().filter_map(|replica| self.find(*replica)).collect();
         for disk in self.disks.iter().filter(|disk| disk.packs.may_bundle()) {
             let here = chunks.iter().filter(|chunk| Arc::ptr_eq(chunk.disk(), disk));
+            // `copies` has the id of every chunk here, so this compares the two versions.
             let mut locked: Vec<_> = here
                 .map(|chunk| (chunk, chunk.lock()))
                 .filter(|(chunk, state)| state.packed && Some(&state.version) <= copies.get(&chunk.id()))
@@ -203,7 +204,8 @@ impl Store {
             for (chunk, _) in &locked {
                 self.events.record(chunk.id(), CopyEvent::Lost);
             }
-            // Removing one takes its lock again, which must not happen under the locks of later ones.
+            // `remove_if_gone` locks a copy again, which must not happen while copies with higher ids are locked.
+            // Collecting the chunks first drops all guards.
             for chunk in locked.into_iter().map(|(chunk, _)| chunk).collect::<Vec<_>>() {
                 self.remove_if_gone(chunk);
                 copies.remove(&chunk.id());
@@ -215,7 +217,8 @@ impl Store {
     /// Does one bounded step of compacting a disk's containers. Returns whether more is ready.
     pub(crate) fn compact(&self, disk: &Arc<ChunkDisk>, now: Duration) -> bool {
         let Some(packs) = disk.usable_packs() else { return false };
-        let step = match packs.compact(now, disk.space().usable_bytes() < disk.space().free_space_target()) {
+        let is_short = disk.space().usable_bytes() < disk.space().free_space_target();
+        let step = match packs.compact(now, is_short) {
             Ok(step) => step,
             Err(error) => {
                 if disk.is_transient(&error) {
@@ -243,6 +246,7 @@ impl Store {
         for packs in self.disks.iter().filter(|disk| !disk.failed()).filter_map(|disk| disk.packs.get()) {
             all.extend(packs.list().into_iter().filter_map(|copy| {
                 let replica = ReplicaId::full_copy(copy.chunk);
+                // A record whose copy is not published in the index is skipped.
                 self.find(replica)?.published()?;
                 let record = packs.record(copy.chunk).ok()??;
                 let range = record.offset..record.offset + u64::from(record.length);

@@ -4,7 +4,7 @@
 //! reveal the state after a power cut: a sidecar here with its data at the regular path is half a move, which
 //! [`Quarantine::recover`] completes. `docs/formats/chunk-file.md` lists the file names and all cases.
 //!
-//! Packed copies move in as [`Bundles`] instead.
+//! Packed copies move in as [`Bundles`] instead: files that each hold many copies.
 
 pub(super) mod bundles;
 mod listing;
@@ -132,10 +132,12 @@ impl Quarantine {
         let data = self.path(&entry, DATA);
         let directories = (&*self.directory, &*paths.directory);
         let moved = self.move_files(directories, [(&paths.meta, &meta), (&paths.data, &data)]);
+        // If the move has failed, the copy is not in quarantine, and its reserved entry is removed.
         self.end_claim(&entry, moved.is_err());
         moved
     }
 
+    /// Adds a claimed entry for a copy that is about to move in. Raises its expiry until the entry is unique.
     fn reserve(&self, entry: &mut QuarantineEntry, length: u64) {
         let mut state = self.lock();
         loop {
@@ -160,6 +162,7 @@ impl Quarantine {
         let meta = self.path(entry, META);
         let data = self.path(entry, DATA);
         let directories = (&*paths.directory, &*self.directory);
+        // A copy never replaces files at its regular paths.
         let taken = self.exists(&paths.data).and_then(|exists| Ok(exists || self.exists(&paths.meta)?));
         let moved = match taken {
             Ok(false) => self.move_files(directories, [(&data, &paths.data), (&meta, &paths.meta)]),
@@ -194,17 +197,17 @@ impl Quarantine {
 
     /// Deletes up to `max` expired copies or bundles, in expiry order. Returns the number of copies.
     pub(super) fn delete_expired(&self, now_unix_s: u64, max: usize) -> io::Result<usize> {
-        let files: Vec<_> = self.lock().entries.keys().take(max).map(|entry| entry.until_unix_s).collect();
+        let file_expiries: Vec<_> = self.lock().entries.keys().take(max).map(|entry| entry.until_unix_s).collect();
         // Files and bundles share the limit. A bundle is deleted if it has expired, and fewer than `max` bundles and
         // files expire before it.
-        let is_among_first = |(earlier, until): &(usize, u64)| {
-            *until <= now_unix_s && earlier + files.partition_point(|other| other <= until) < max
+        let is_among_first = |(earlier_bundles, until): &(usize, u64)| {
+            *until <= now_unix_s && earlier_bundles + file_expiries.partition_point(|other| other <= until) < max
         };
-        let bundles =
+        let due_bundles =
             self.bundles.first_expiries(max).into_iter().enumerate().take_while(is_among_first).count();
         let in_files =
-            self.delete(self.claim_first(max - bundles, |entry| entry.until_unix_s <= now_unix_s))?;
-        Ok(in_files + self.bundles.delete_due(now_unix_s, bundles)?)
+            self.delete(self.claim_first(max - due_bundles, |entry| entry.until_unix_s <= now_unix_s))?;
+        Ok(in_files + self.bundles.delete_due(now_unix_s, due_bundles)?)
     }
 
     /// Deletes up to `max` copies or bundles in expiry order.
@@ -276,12 +279,14 @@ impl Quarantine {
     /// directory must exist durably.
     pub(super) fn recover(&self, paths: impl Fn(ReplicaId) -> CopyPaths) -> io::Result<()> {
         *self.lock() = State::default();
+        // For each copy, whether its data file and its sidecar are in the quarantine.
         let mut found: BTreeMap<QuarantineEntry, (bool, bool)> = BTreeMap::new();
         let listed = self.disk.list(&self.directory)?;
         if !listed.is_empty() {
             // A killed process may have left unsynced directory entries.
             self.disk.sync_dir(&self.directory)?;
         }
+        // This loads the bundles, and returns the other files.
         for path in self.bundles.recover(listed)? {
             let Some((entry, is_data)) = QuarantineEntry::parse(&path) else {
                 tracing::warn!(path = %path.display(), "ignoring an unexpected file");

@@ -69,12 +69,13 @@ impl Store {
             }
         };
         match (restored, guard, &before) {
+            // The restored copy has replaced an unusable one.
             (Ok(()), Some(mut gone), Some(before)) => {
                 gone.phase = Phase::Gone;
                 before.disk().damaged().unmark(replica);
                 Ok(())
             }
-            // The restore failed, so put the previous entry back.
+            // The restore has failed, so the unusable copy gets its place in the index back.
             (Err(error), Some(_), Some(before)) => {
                 self.insert(before, Some(&chunk))?;
                 Err(error)

@@ -48,7 +48,8 @@ impl<T: Keyed> SortedSet<T> {
     pub(super) fn insert(&mut self, item: T) {
         let key = item.key();
         let Some((_, leaf)) = self.leaves.range_mut(..=key).next_back() else {
-            // The first leaf is extended downwards.
+            // The key is below those of all leaves. The first leaf takes the item and is filed again under its key. If
+            // that leaf is full or there is none, a new one begins.
             let first = self.leaves.first_entry().filter(|first| first.get().len() < LEAF_MAX);
             let mut leaf = first.map(|first| first.remove()).unwrap_or_default();
             insert_at(&mut leaf, 0, item);
@@ -99,6 +100,7 @@ impl<T: Keyed> SortedSet<T> {
         items.find(|item| before.is_none_or(|before| item.key() < before)).copied()
     }
 
+    /// Returns the rest of the leaf in which `after` falls, and then all later leaves.
     fn slices_after(&self, after: Option<T::Key>) -> impl Iterator<Item = &[T]> {
         let partial = after.and_then(|after| {
             let (_, leaf) = self.leaves.range(..=after).next_back()?;

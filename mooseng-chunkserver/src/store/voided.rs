@@ -1,5 +1,9 @@
 //! The write tokens that the leaders have voided, because their chunks may have become shared
 //! (docs/formats/chunk-token.md).
+//!
+//! After a snapshot or a clone, several files share a chunk, and a write with an earlier token would change all of
+//! them. The leader therefore voids the cell's earlier tokens by their time of expiry. For the next seconds, it names
+//! only the leases that have ended since.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +31,7 @@ pub(crate) struct Voiding {
 pub(crate) struct VoidedTokens(RwLock<BTreeMap<CellId, Voiding>>);
 
 impl VoidedTokens {
+    /// Adopts a command. A repetition of the cell's last one only adds its ended leases; any other replaces it.
     pub(crate) fn set(&self, voiding: Voiding) {
         let mut cells = self.0.write();
         match cells.get_mut(&voiding.cell).filter(|last| last.since_unix_s == voiding.since_unix_s) {

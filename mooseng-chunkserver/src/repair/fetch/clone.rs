@@ -27,6 +27,7 @@ pub(super) fn is_valid(command: &schema::CopyChunk) -> bool {
     let reads_shards = command.data_parts != 0;
     let names_shards = !command.parts.is_empty();
     let makes_one_full_copy = command.part == 0 && command.others.is_empty();
+    // If `only` has ranges, the clone is a patch of them, and must end where the last one does.
     command.only.last().is_none_or(|last| last.to == command.length)
         && command.source_chunk != command.chunk
         && makes_one_full_copy
@@ -43,7 +44,7 @@ impl Fetch {
         if self.is_clone() { self.command.source_chunk } else { self.command.chunk }
     }
 
-    /// Returns how many more bytes a clone takes at most.
+    /// Returns how many more bytes a clone takes at most; `None` if the fetch is no clone.
     pub(super) fn clone_remainder(&self) -> Option<u64> {
         self.is_clone().then(|| u64::from(self.command.length).saturating_sub(self.length))
     }
@@ -53,7 +54,7 @@ impl Fetch {
         self.command.is_import
     }
 
-    /// Returns the time that receiving `bytes` must take at least.
+    /// Returns the time that receiving `bytes` must take at least; zero if the command sets no rate limit.
     #[must_use]
     pub fn time_for(&self, bytes: u64) -> Duration {
         let nanos = bytes.saturating_mul(1_000_000_000).checked_div(self.command.bytes_per_s);
@@ -87,7 +88,8 @@ impl Fetch {
     ) -> Result<bool, FetchError> {
         let wanted = self.request().version;
         if reply.version != wanted && !self.delta.as_ref().is_some_and(Delta::reads_base) {
-            // A writer has continued. The leader locates the snapshot's clone; a whole read would only waste the link.
+            // The source has been written since the snapshot, so a whole read would fail too and only waste the link.
+            // The leader must locate the clone that has the snapshot's data.
             return Err(FetchError::Version { found: reply.version, wanted });
         }
         if let Some(delta) = &mut self.delta {
@@ -112,6 +114,7 @@ impl Fetch {
         self.incoming = None;
         self.report_traffic();
         let Some(base) = &self.command.base else { return };
+        // The leader identifies a patched base by its topmost patch.
         let highest = base.upper_patches.last().or(base.patch.as_ref());
         let (base_chunk, base_version) =
             highest.map_or((base.source_chunk, base.made_of), |patch| (patch.chunk, patch.version));
@@ -132,6 +135,7 @@ impl Fetch {
             0 => None,
             rate => Some(rate.saturating_mul(AHEAD_MS) / 1000),
         };
+        // Each of the three limits may be absent, and the lowest of the others applies.
         let limit = self.clone_remainder().into_iter().chain(by_rate).chain(by_link).min();
         limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
     }
@@ -157,7 +161,7 @@ impl Fetch {
         self.verify_at_source = false;
         self.failures = 0;
         self.is_last = self.length + piece.len() as u64 >= reply.copy_length.into();
-        // Beyond the end of the copy, a span has only patched bytes and zeros.
+        // The last span may extend beyond the end of the source's copy, where it has only patched bytes and zeros.
         let span_bytes =
             if self.is_last { self.read_length().max(piece.len() as u64) } else { piece.len() as u64 };
         self.append_span(piece, span_bytes)

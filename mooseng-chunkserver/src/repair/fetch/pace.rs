@@ -16,8 +16,8 @@ impl Fetch {
     }
 
     /// Changes to the longest pieces, which cost a hard disk the fewest seeks, and returns whether it did. It refuses
-    /// within a range of shards, whose pieces must have one length. It also refuses if the source encodes a shard from
-    /// a full copy, of which it reads several times the length of each piece.
+    /// for a delta or with patches, and within a range of shards, whose pieces must have one length. It also refuses if
+    /// the source encodes a shard from a full copy, of which it reads several times the length of each piece.
     pub(crate) fn use_long_pieces(&mut self) -> bool {
         let is_plain = self.delta.is_none() && self.patch.is_none();
         let may_change = match &self.gathered {
@@ -42,6 +42,8 @@ impl Fetch {
 
     /// Returns how many sources are read in turn, if the pieces after `request` are likely to be wanted next.
     pub(crate) fn sequential_sources(&self, request: &pb::ReadChunkRequest) -> Option<usize> {
+        // The next requests cannot be predicted while a patch is read (another chunk), during a retry (`verify`), after
+        // damage, or if only some ranges are wanted.
         let is_regular =
             request.chunk == self.source_chunk() && !request.verify && !self.found_damage && !self.is_patch();
         is_regular.then(|| self.gathered.as_ref().map_or(1, |gathered| gathered.code().data().into()))

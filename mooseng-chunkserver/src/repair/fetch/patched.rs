@@ -30,9 +30,10 @@ impl Fetch {
     /// If the result is itself a patch, some spans take no bytes from the base. This begins such spans without reading
     /// the base, and stops at the first span that needs a request to the base or to a patch.
     pub(super) fn skip_base(&mut self) -> Result<(), FetchError> {
+        // A span can begin only while no piece of a range of shards has been gathered. A delta makes its own requests.
         while self.delta.is_none() && self.gathered.as_ref().is_none_or(|pieces| pieces.len() == 0) {
-            let width = self.gathered.as_ref().map_or(1, |pieces| u64::from(pieces.code().data()));
-            let span_bytes = self.shard_range().map_or(self.read_length(), |(_, length)| length * width);
+            let data_shards = self.gathered.as_ref().map_or(1, |pieces| u64::from(pieces.code().data()));
+            let span_bytes = self.shard_range().map_or(self.read_length(), |(_, length)| length * data_shards);
             let span = self.length..self.length + span_bytes;
             let Some(patch) = &self.patch else { break };
             let awaits_patch_data = patch.source().is_some();

@@ -12,9 +12,11 @@ const RUN_BITS: u32 = 8;
 /// Whether a command fetches a full copy that one request is expected to read. Except for an import, its length is a
 /// hint, and 0 means unknown. A copy that writers await joins no batch.
 pub(crate) fn is_small(command: &schema::CopyChunk) -> bool {
-    let is_plain = command.part == 0 && command.source_chunk == 0 && command.length > 0 && !command.awaited;
-    let is_whole = command.data_parts == 0 && command.others.is_empty();
-    (command.is_import || is_plain) && is_whole && command.length <= READ_LENGTH
+    let is_full_copy = command.part == 0;
+    let is_clone = command.source_chunk != 0;
+    let is_plain = is_full_copy && !is_clone && command.length > 0 && !command.awaited;
+    let involves_shards = command.data_parts != 0 || !command.others.is_empty();
+    (command.is_import || is_plain) && !involves_shards && command.length <= READ_LENGTH
 }
 
 /// Returns the copy whose id chooses the disk for the result of a command.

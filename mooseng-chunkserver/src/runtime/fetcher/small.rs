@@ -3,6 +3,8 @@
 //! A batch has one source and a thread of its own. It sends all its requests at once on the source's shared connection,
 //! and then publishes the copies together. A copy that is longer than expected or needs a retry continues in further
 //! rounds, after the others are published.
+//!
+//! Commands wait in a *lane*, the queue of one disk, until a batch takes them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -78,6 +80,8 @@ type Piece = Result<(pb::ReadChunkReply, Vec<u8>), CallError>;
 /// Returns the test of whether a command joins a batch. Copies that cannot be packed gain nothing from one.
 fn joins(is_packing: bool) -> impl FnMut(&[(ReplicaId, schema::CopyChunk)], &schema::CopyChunk) -> bool {
     let may_be_packed = move |command: &schema::CopyChunk| {
+        // A length of 0 is unknown. A copy whose token has an origin needs a sidecar to store that, and so is not
+        // packed.
         is_packing && command.length > 0 && token::origin(&command.token) == 0
     };
     // The bytes of the commands that the test has accepted after the first. Each batch therefore needs a new test.
@@ -102,6 +106,7 @@ impl Fetcher {
         while let Some((lane, waiting)) = { self.lock().queue_of(kind).claim_batch(limit) } {
             let this = Arc::clone(self);
             let run = move || {
+                // This is a pause that a shutdown cuts short. More commands may arrive for the batch meanwhile.
                 if waiting == 1 {
                     this.service.events.wait_for_stop(GATHER);
                 }
@@ -129,7 +134,7 @@ impl Fetcher {
     }
 
     fn fetch_batch(&self, kind: Kind, commands: Vec<(ReplicaId, schema::CopyChunk)>) {
-        let mut left = VecDeque::new();
+        let mut pending = VecDeque::new();
         for (replica, command) in commands {
             match self.prepare(replica, command) {
                 Some(mut fetch) => {
@@ -138,7 +143,7 @@ impl Fetcher {
                     let is_open = fetch.is_patch();
                     let opened = if is_open { fetch.open() } else { Ok(()) };
                     match opened {
-                        Ok(()) => left.push_back(Member { fetch, is_open }),
+                        Ok(()) => pending.push_back(Member { fetch, is_open }),
                         Err(error) => self.leave_batch(kind, fetch, Err(error)),
                     }
                 }
@@ -146,12 +151,12 @@ impl Fetcher {
             }
         }
         let mut round_max = BATCH_MAX;
-        while let Some(source) = left.front().map(|member| member.fetch.source().to_owned()) {
+        while let Some(source) = pending.front().map(|member| member.fetch.source().to_owned()) {
             let count =
-                left.iter().take(round_max).take_while(|member| member.fetch.source() == source).count();
-            let unfinished = self.run_round(kind, &source, left.drain(..count).collect());
+                pending.iter().take(round_max).take_while(|member| member.fetch.source() == source).count();
+            let unfinished = self.run_round(kind, &source, pending.drain(..count).collect());
             for member in unfinished.into_iter().rev() {
-                left.push_front(member);
+                pending.push_front(member);
             }
             round_max = LATER_ROUND_MAX;
         }
@@ -185,6 +190,7 @@ impl Fetcher {
     fn publish(&self, kind: Kind, complete: &mut [Fetch]) -> Vec<Result<(), FetchError>> {
         let store = &self.service.store;
         let pool = complete.first().and_then(|first| self.service.pools.get(first.disk()));
+        // The most urgent priority sorts first.
         let highest_priority = complete.iter().map(Fetch::priority).min();
         if let (Kind::SmallRepair, Some(pool), Some(priority)) = (kind, pool, highest_priority) {
             let ticket = Ticket::transfer(Owner::Background(priority));
@@ -192,7 +198,7 @@ impl Fetcher {
                 return results;
             }
         }
-        // An import's copies go to any disk, and a pool that has stopped has no other work.
+        // Two cases take no turn: an import, whose copies may be on any disk, and a repair whose pool has stopped.
         Fetch::publish_all(store, complete)
     }
 

@@ -1,4 +1,4 @@
-//! The connections to one next server, and the requests on them.
+//! A *link*: the connections to one server that follows this one in write chains, and the requests forwarded on them.
 //!
 //! The *first* connection is opened when a request needs it, and carries the small ones. Those for bulk data are opened in
 //! the background, so that no request waits for one or fails for lack of one.
@@ -91,7 +91,8 @@ impl std::fmt::Debug for Link {
 }
 
 impl Requests {
-    /// Completes a request unless it has timed out.
+    /// Completes a request unless it has timed out. `is_silent` means that its connection was given up because the
+    /// server stopped responding; a transport error is then reported as that.
     fn end(&self, id: u64, result: Result<(), CallError>, is_silent: bool, now_ms: u64) {
         let is_lost = matches!(result, Err(CallError::Transport(_)));
         let mut state = self.state.lock();
@@ -157,6 +158,8 @@ impl Link {
             drop(first.take_if(|connection| self.is_unused(connection)));
             self.close_bulk_if(|_| true);
         }
+        // A connection is *superseded* if its network path is broken or a better one works. It is replaced only when it
+        // is unused.
         if let Some(connection) = first.as_ref()
             && !connection.mux.is_closed()
             && !(connection.mux.is_superseded() && self.is_unused(connection))
@@ -193,7 +196,7 @@ impl Link {
         }
     }
 
-    /// Gives up that connection for a while.
+    /// Gives up, for a while, the connection that `route` has asked for.
     pub(super) fn cancel_bulk(&self) {
         self.requests.state.lock().growth.failed(self.dialer.now_ms());
     }
@@ -217,6 +220,8 @@ impl Link {
             candidates.swap_remove(state.outstanding.choose(&request, &numbers))
         };
         let is_busy = state.outstanding.uses(connection.number);
+        // Bulk data asks for a connection of its own if there is none yet, and for a further one if the chosen one is
+        // busy.
         let demand = if is_bulk && numbers.is_empty() {
             Demand::First
         } else if is_bulk && is_busy && !is_slow {
@@ -231,6 +236,7 @@ impl Link {
         let id = state.outstanding.begin(request, connection.number);
         drop(state);
 
+        // An idle connection starts to measure its progress afresh.
         if !is_busy {
             connection.sample.lock().progress = Progress::default();
         }
@@ -239,7 +245,7 @@ impl Link {
         Routed { id, connection, wants_connection }
     }
 
-    /// Sends a request once it can pass none that it must follow. Its timeout bounds the wait.
+    /// Sends a request as soon as it cannot overtake an earlier one that it must follow. Its timeout bounds the wait.
     pub(super) fn send(&self, routed: &Routed, request: &Request, payload: &[IoSlice<'_>]) {
         let mut state = self.requests.state.lock();
         loop {

@@ -1,7 +1,8 @@
 //! The requests that a link has yet to complete, and the order among them. Pure.
 //!
-//! A connection delivers in order, but one can pass another. A request that must follow an earlier one is therefore sent
-//! behind it on the same connection, or else after its reply.
+//! A link has several connections to the next server. Each delivers in order, but a request can overtake one on another
+//! connection. A request that must follow an earlier one is therefore sent behind it on the same connection, or else
+//! after its reply.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,6 +15,7 @@ use crate::service::request::Request;
 #[derive(Debug)]
 pub(super) struct Scope {
     chunk: u64,
+    /// The shard's index; 0 for a full copy.
     shard: u32,
     /// The write token. Requests with different tokens may belong to different leases, so they keep their order.
     token: Bytes,
@@ -54,6 +56,7 @@ impl Scope {
 
 /// A request to forward. `W` waits for its result.
 pub(super) struct Forwarded<W> {
+    /// `None` if the request changes no existing copy, and so needs no order.
     pub(super) scope: Option<Scope>,
     pub(super) payload_bytes: usize,
     /// When it began or last progressed, in ms of the monotonic clock.
@@ -87,7 +90,8 @@ pub(super) enum Turn {
     Never,
 }
 
-/// The requests of a link, oldest first. The limits of its connections and of the threads that forward bound them.
+/// The requests of a link, oldest first. Their number needs no limit here, because the connections and the threads that
+/// forward have limits of their own.
 pub(super) struct Outstanding<W> {
     entries: BTreeMap<u64, Entry<W>>,
     next: u64,

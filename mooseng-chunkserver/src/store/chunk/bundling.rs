@@ -1,4 +1,4 @@
-//! Moves packed copies into a bundle in the quarantine, many at once.
+//! Moves packed copies into the quarantine many at once, as a *bundle*: one file that holds them all.
 
 use std::sync::Arc;
 
@@ -31,7 +31,9 @@ pub(in crate::store) fn bundle(disk: &ChunkDisk, copies: &mut [Locked<'_>], unti
             && members.len() < COPIES_MAX
             && let Some(copy) = left.next()
         {
-            if let Ok(content) = copy.0.unpacker().read_record() {
+            // An unreadable copy is left out, and stays present.
+            let (chunk, _) = &*copy;
+            if let Ok(content) = chunk.unpacker().read_record() {
                 bytes += content.data.len();
                 contents.push(content);
                 members.push(copy);
@@ -43,6 +45,7 @@ pub(in crate::store) fn bundle(disk: &ChunkDisk, copies: &mut [Locked<'_>], unti
     }
 }
 
+/// Writes one bundle, and then deletes the records of its members from their containers.
 fn move_in(
     disk: &ChunkDisk,
     members: &mut [&mut Locked<'_>],
@@ -58,7 +61,8 @@ fn move_in(
     disk.space().consume(bytes);
     let ids: Vec<_> = contents.iter().map(|copy| copy.chunk).collect();
     let deleted = disk.change_packs(first, |packs| packs.delete(&ids));
-    // A failed deletion may have made records unreadable. If they return at the next start, they are surplus again.
+    // Even a failed deletion may have removed some records, whose copies then count as gone. If such a record returns
+    // at the next start, its copy is merely surplus again.
     let packs = disk.usable_packs();
     for (chunk, state) in members.iter_mut().map(|member| &mut **member) {
         if deleted.is_ok() || packs.as_ref().is_some_and(|packs| packs.get(chunk.id().chunk()).is_none()) {

@@ -2,6 +2,9 @@
 //!
 //! The order of the steps keeps a crash from leaving wrong data that looks valid: first the header is durably marked
 //! dirty, with the lease's version, then the running checksums are written, and only then does the data file change.
+//!
+//! The *table* has the checksum of each block. The *running checksums* are the table as the sidecar records it while
+//! the copy is dirty.
 
 use std::io;
 use std::ops::Range;
@@ -77,11 +80,13 @@ impl LeasedChange<'_> {
         let Self { chunk, token, now } = self;
         self.admit(state, dependency)?;
         if state.in_doubt && token.base_version.raw() == 0 && dependency == WriteDependency::Nothing {
-            // None of the chunk was ever committed, and the writer resends all of it.
+            // A base version of 0 means that none of the chunk was ever committed, and the writer relies on no earlier
+            // data. It resends all of it, so the content in doubt can be discarded.
             self.truncate(state, 0)?;
         }
 
-        // The leader has taken the length of a sealed copy, so a late write of that lease must not change it.
+        // A copy is sealed once the leader has taken its length, so a late write under the same lease must not change
+        // it.
         let have = state.version;
         if chunk.opened(state, now)?.is_sealed && token.version == have {
             return Err(StoreError::Fenced { part: chunk.id(), have, lease: have });
@@ -157,6 +162,8 @@ impl LeasedChange<'_> {
 
         let data = Arc::clone(&copy.data);
         let length = copy.length;
+        // A write of whole blocks within the copy may run beside others, and reserves only its range. Any other write
+        // reserves the whole copy.
         let shared_range = payload.whole_blocks().filter(|blocks| blocks.end <= length);
         let reserved_range = shared_range.as_ref().unwrap_or(&WHOLE_COPY);
         let written = chunk.transfer_unlocked(state, reserved_range, || payload.write_to(&*data, length));
@@ -197,6 +204,7 @@ impl LeasedChange<'_> {
             }
             let length = self.chunk.files().read_block(copy, index as usize, &mut block)?;
             let found = checksum::of_section(replica, index, &block[..length]);
+            // If the block has changed and the write covers only a part of it, the rest must be proved unchanged.
             if found != copy.table[index as usize] && (from > 0 || section.len() < length) {
                 // With the whole section applied, the block must match the intended checksum.
                 let mut patched = block[..length].to_vec();
@@ -236,6 +244,7 @@ impl LeasedChange<'_> {
         ranges.push(blocks.clone());
         let added = union_beyond(length, ranges);
         let growth: u64 = added.iter().map(|range| range.end - range.start).sum();
+        // This step only saves time, so a lack of space is left for the writes to report.
         if chunk.disk.space().usable_bytes() < growth {
             return Ok(());
         }
@@ -288,6 +297,7 @@ impl LeasedChange<'_> {
         let kept = length % BLOCK_SIZE;
         let block_start = length - kept;
         let old_length = (copy.length - block_start).min(BLOCK_SIZE);
+        // A cut within a block needs a new checksum for the part that is kept.
         if kept > 0 && kept < old_length {
             let index = blocks(length) - 1;
             let mut block = vec![0; BLOCK_SIZE as usize];
@@ -316,6 +326,7 @@ fn extend_with_zeros(replica: ReplicaId, table: &mut Vec<u32>, from: u64, to: u6
     while at < to {
         let index = at / BLOCK_SIZE;
         let end = ((index + 1) * BLOCK_SIZE).min(to);
+        // A partly filled block continues its checksum, and a new block starts from its seed.
         let begun = match table.get(index as usize) {
             Some(crc) if !at.is_multiple_of(BLOCK_SIZE) => *crc,
             _ => checksum::seed(replica, index as u32),

@@ -30,6 +30,7 @@ pub(in crate::store) struct IdleCopy {
     flags: u8,
     disk: u32,
     version: ChunkVersion,
+    /// The short digest of a verified shard; valid only with `HAS_SKETCH`.
     sketch: Sketch,
 }
 
@@ -49,7 +50,7 @@ impl IdleCopy {
         Self { chunk: id.chunk(), index: id.index(), flags: 0, disk: disk as u32, version, sketch }
     }
 
-    /// Returns `None` if the chunk has state that an entry cannot hold.
+    /// Returns `None` if the chunk is locked, or has state that an entry cannot hold.
     pub(in crate::store) fn of(chunk: &Chunk, disk: usize) -> Option<Self> {
         let state = chunk.try_lock()?;
         let is_surplus = chunk.surplus.load(Ordering::Acquire);
@@ -57,6 +58,8 @@ impl IdleCopy {
             return None;
         }
         let blank = Self::unusable(chunk.id, disk);
+        // An entry has no flag for a surplus mark. Of the copies that are not present, it can stand only for a broken
+        // one without a record.
         if state.phase != Phase::Present || is_surplus {
             return (state.phase == Phase::Broken && !state.packed).then_some(blank);
         }

@@ -153,14 +153,16 @@ impl Chunk {
     /// Fails unless the stored copy is intact and has this content.
     fn compare(self: &Arc<Self>, state: &mut State, content: Content<'_>) -> Result<(), StoreError> {
         let part = self.id();
-        let is_same =
+        let matches_content =
             |length, table: &[u32]| length == content.bytes.len() as u64 && table == content.checksums;
-        let (body, is_same) = self.body(state, is_same)?;
+        let (body, is_same) = self.body(state, matches_content)?;
         if !is_same || state.open.as_ref().is_some_and(|copy| copy.dirty) {
             return Err(StoreError::Invalid { part, what: "a copy with other content exists" });
         }
         let mut stored = vec![0; content.bytes.len()];
         body.file.read_exact_at(&mut stored, body.base).map_err(self.io())?;
+        // The stored checksums equal those of the content. If the bytes differ all the same, either the checksums
+        // collide or the copy is damaged.
         if stored == content.bytes {
             Ok(())
         } else if mooseng_protocol::checksum::matches(part, 0, &stored, content.checksums) {
@@ -207,7 +209,8 @@ impl Unpacker<'_> {
         Ok(NewCopy { chunk: self.id.chunk(), version, data: data.into(), checksums })
     }
 
-    /// Durably turns a packed copy into clean ordinary files.
+    /// Durably turns a packed copy into clean ordinary files. For a copy that already has files, it only deletes a
+    /// record that an earlier failure has left.
     pub(super) fn unpack(&self, state: &mut State) -> Result<(), StoreError> {
         if !state.packed {
             return self.drop_record(state);
@@ -288,7 +291,8 @@ impl Unpacker<'_> {
     pub(super) fn unpack_damaged(&self, state: &mut State) -> Result<(), StoreError> {
         match self.unpack(state) {
             Err(StoreError::Broken { .. }) => {
-                // Nothing can be verified. An empty file in `damaged/` keeps the copy broken across restarts.
+                // The record is missing, so nothing can be salvaged. This creates an empty data file, which is then
+                // moved to `damaged/` and keeps the copy broken across restarts.
                 let marker = self.files.open_data(OpenMode::CreateNew);
                 marker.map_err(self.files.io())?;
                 self.drop_record(state)

@@ -29,15 +29,18 @@ const HOLE_MIN: usize = 4 * PAGE;
 #[derive(Debug)]
 pub(crate) struct StagedCopy {
     chunk: Arc<Chunk>,
+    /// Makes the names of the staging files unique.
     number: u64,
-    /// `None` while the copy may still be packed.
+    /// The staging file; `None` while the copy may still be packed.
     data: Option<Arc<dyn DiskFile>>,
     /// The bytes received while there is no file; at most [`PACKED_BYTES_MAX`].
     small: Vec<u8>,
     length: u64,
     /// Bytes written since the last sync.
     unsynced: u64,
+    /// The checksum of each block so far.
     table: Vec<u32>,
+    /// Computes the short digest by which a shard is compared with the others; `None` for a full copy.
     sketcher: Option<Sketcher>,
     /// The existing copy's change count when the fetch began.
     changes: u64,
@@ -78,7 +81,8 @@ impl StagedCopy {
         Ok(staged)
     }
 
-    /// Lets tokens with this origin change the copy. Only a sidecar can hold one, so the copy is not packed.
+    /// Lets tokens with this origin change the copy; 0 means none. An origin tells apart two uncommitted chunks that
+    /// got the same id around a restore of the masters. Only a sidecar can hold one, so the copy is not packed.
     pub(crate) fn with_origin(mut self, origin: u32) -> Result<Self, StoreError> {
         if origin != 0 {
             self.origin = origin;
@@ -196,7 +200,8 @@ impl StagedCopy {
         let Some(content) = self.content(version) else { return Ok(false) };
         let chunk = &self.chunk;
         let state = chunk.lock_for_write()?;
-        if !self.is_wanted(&state, version, false)? && state.packed {
+        let is_wanted = self.is_wanted(&state, version, false)?;
+        if !is_wanted && state.packed {
             return Ok(true);
         }
         if !may_be_packed(chunk, &state) {
@@ -308,6 +313,7 @@ impl StagedCopy {
 fn write_around_holes(file: &dyn DiskFile, from: u64, bytes: &[u8]) -> std::io::Result<u64> {
     let runs = data_runs(bytes);
     let mut written = 0;
+    // Zeros at the end are not written, so the file must be extended over them.
     if runs.last().map_or(0, |last| last.end) < bytes.len() {
         file.set_len(from + bytes.len() as u64)?;
     }

@@ -30,7 +30,7 @@ pub(crate) struct Verification {
     at: u64,
     /// The attempts that have failed so far.
     attempts: u32,
-    /// Builds the sketch of a shard along the way.
+    /// Builds a shard's *sketch* along the way: the short digest by which it is compared with the other shards.
     sketcher: Option<Sketcher>,
     /// The buffer for pieces read from disk.
     buffer: Vec<u8>,
@@ -71,7 +71,7 @@ struct Piece {
     copy_length: u64,
     checksums: Vec<u32>,
     file: Arc<dyn DiskFile>,
-    /// The offset of the copy in the file.
+    /// The offset of the copy in the file: 0 for a file of its own, and more for a record in a container.
     base: u64,
     /// Blocks writes to the copy.
     permit: ReadPermit,
@@ -154,6 +154,7 @@ impl Verification {
         let from = piece.from;
         let to = piece.to;
         let read = piece.read(&mut self.buffer, |bytes| {
+            // The sketcher is cloned, so that it advances only if the piece turns out intact.
             let mut sketcher = self.sketcher.clone();
             if let Some(sketcher) = &mut sketcher {
                 sketcher.add(bytes);
@@ -165,7 +166,7 @@ impl Verification {
         }
 
         let Piece { checksums: expected, permit, base, copy_length, .. } = piece;
-        // Error handling waits for all permits.
+        // Handling an error waits for all permits of the copy, so this one must be released first.
         drop(permit);
         let (found, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
         if found == expected {
@@ -269,7 +270,8 @@ impl Chunk {
     pub(super) fn begin_change(&self, state: &mut State) {
         state.changes += 1;
         self.set_sketch(None);
-        if std::mem::take(&mut state.verified) {
+        if state.verified {
+            state.verified = false;
             let event =
                 CopyEvent::Present { version: state.version, in_doubt: state.in_doubt, verified: false };
             self.disk().events.record(self.id(), event);

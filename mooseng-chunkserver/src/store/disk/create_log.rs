@@ -21,7 +21,7 @@ const LOG_FILE: &str = "births";
 const SLOTS: usize = 4096;
 /// Size of a record in bytes; it never crosses a sector boundary.
 const RECORD: usize = 32;
-/// The byte that is set, without a sync, once no power cut can remove the copy's files.
+/// The offset in a record of the byte that is set, without a sync, once no power cut can remove the copy's files.
 const NAMED: usize = 20;
 
 /// The create-intent log of a disk.
@@ -36,6 +36,7 @@ pub(in crate::store) struct CreateLog {
 struct State {
     /// Created for the first record.
     file: Option<Arc<dyn DiskFile>>,
+    /// The unused slots; the last is taken next.
     free: Vec<usize>,
     records: BTreeMap<ReplicaId, CreateRecord>,
 }
@@ -73,7 +74,8 @@ fn decode(record: &[u8; RECORD]) -> Option<(ReplicaId, ChunkVersion)> {
 }
 
 impl CreateLog {
-    /// Creates the log in `directory`, which an earlier release empties at startup. Nothing is read yet.
+    /// Creates the log in `directory`, without reading it yet. A release that does not know the log empties that
+    /// directory at startup, and so leaves no outdated log behind.
     pub(in crate::store) fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
         Self { disk, directory, state: Mutex::default() }
     }
@@ -110,7 +112,9 @@ impl CreateLog {
                 {
                     let entry =
                         CreateRecord { version, slot, names_durable: true, was_named: record[NAMED] != 0 };
-                    state.free.extend(state.records.insert(replica, entry).map(|older| older.slot));
+                    if let Some(older) = state.records.insert(replica, entry) {
+                        state.free.push(older.slot);
+                    }
                 }
                 _ => state.free.push(slot),
             }
@@ -179,8 +183,11 @@ impl CreateLog {
     /// Records that the copy's file names are durable.
     pub(in crate::store) fn mark_names_durable(&self, replica: ReplicaId) {
         let state = &mut *self.state.lock();
-        if let Some((entry, file)) = state.records.get_mut(&replica).zip(state.file.as_ref()) {
+        if let Some(entry) = state.records.get_mut(&replica)
+            && let Some(file) = &state.file
+        {
             entry.names_durable = true;
+            // The byte is not synced, so startup cannot rely on finding it, and a failed write is ignored too.
             drop(file.write_all_at(&[1], (entry.slot * RECORD + NAMED) as u64));
         }
     }

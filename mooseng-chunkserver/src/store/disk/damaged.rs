@@ -67,6 +67,7 @@ impl Damaged {
         self.moved.store(files.len() as u64, Ordering::Relaxed);
         self.broken.lock().clear();
         let mut copies: Vec<_> = files.iter().filter_map(|path| broken_by(path)).collect();
+        // The data file and the sidecar of a copy each give an item.
         copies.dedup();
         for (replica, number) in copies {
             self.mark(replica);
@@ -75,7 +76,8 @@ impl Damaged {
         Ok(())
     }
 
-    /// Records a replica as salvageable if its header is clean and shows no lost writes.
+    /// Records a broken replica as salvageable if its header is clean and shows no lost writes. Of several damaged
+    /// copies of one replica, the highest version is kept.
     fn inspect(&self, replica: ReplicaId, number: u64) {
         let mut sector = [0; HEADER_SIZE];
         let meta = self.disk.open(&self.path(replica, number, META), OpenMode::Read);
@@ -118,6 +120,7 @@ impl Damaged {
         let mut broken = self.broken.lock();
         let Some(Some(Salvageable { bad_blocks, .. })) = broken.get_mut(&replica) else { return false };
         let is_new = !bad_blocks.contains(&block);
+        // The block moves to the end of the list, and the oldest ones make room for it.
         bad_blocks.retain(|other| *other != block);
         bad_blocks.drain(..bad_blocks.len().saturating_sub(BAD_BLOCKS_MAX - 1));
         bad_blocks.push(block);
@@ -142,8 +145,9 @@ impl Damaged {
         paths: &CopyPaths,
         is_old: bool,
     ) -> io::Result<()> {
-        let interrupted = if is_old { None } else { self.interrupted_move(replica, paths) };
-        let number = interrupted.unwrap_or_else(|| self.moved.fetch_add(1, Ordering::Relaxed));
+        // The two files must get the same number, even if a crash came between their moves.
+        let earlier_number = if is_old { None } else { self.interrupted_move(replica, paths) };
+        let number = earlier_number.unwrap_or_else(|| self.moved.fetch_add(1, Ordering::Relaxed));
         let suffix = if is_old { format!(".{OLD}") } else { String::new() };
         let mut result = Ok(());
         for (path, extension) in [(&paths.data, DATA), (&paths.meta, META)] {

@@ -1,4 +1,7 @@
 //! Frees the space of deleted records by moving a container's live records to the active container.
+//!
+//! *Waste* is the space in a container that no live record uses. The *active* container is the one to which records are
+//! appended, and the *source* the one that is being emptied.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -49,9 +52,12 @@ fn is_candidate(container: &Container, is_short: bool) -> bool {
 }
 
 impl Schedule {
-    /// Whether a step is due.
+    /// Brings the schedule up to date, and returns whether a step is due.
     fn is_due(&mut self, table: &Table, waste_min: u64, is_short: bool, now: Duration) -> bool {
-        self.source.take_if(|source| table.container(source.number).is_none());
+        // A source that has been emptied no longer exists.
+        if self.source.is_some_and(|source| table.container(source.number).is_none()) {
+            self.source = None;
+        }
         self.skipped.retain(|_, until| now < *until);
         let totals = table.totals();
         let wasteful =
@@ -60,7 +66,9 @@ impl Schedule {
         let has_elapsed = |(since, _): (Duration, u64)| now.saturating_sub(since) >= DELAY;
         let has_shrunk = |(_, before): (Duration, u64)| live * 100 < before * (100 - BULK_DELETION_PERCENT);
         // The delay starts again while a bulk deletion is running, and ends once the waste is tolerable.
-        self.delay.take_if(|delay| !is_short && has_elapsed(*delay) && has_shrunk(*delay));
+        if !is_short && self.delay.is_some_and(|delay| has_elapsed(delay) && has_shrunk(delay)) {
+            self.delay = None;
+        }
         self.delay = wasteful.then(|| self.delay.unwrap_or((now, live)));
         self.source.is_some() || self.delay.is_some_and(has_elapsed)
     }
@@ -109,8 +117,10 @@ impl Packs {
         let (_, free) = self.io.space(&self.directory)?;
         let source = schedule.choose(&self.table.lock(), free, is_short);
         let Some(source) = source else {
+            // If a lack of space may be why no container was chosen, holes are punched into deleted records instead.
             let may_not_fit = free < self.limits.container_bytes + HEADROOM;
-            return Ok(Compaction { more: may_not_fit && self.punch_deleted()?, ..Compaction::default() });
+            let has_punched = may_not_fit && self.punch_deleted()?;
+            return Ok(Compaction { more: has_punched, ..Compaction::default() });
         };
         let mut writer = self.writer()?;
         if writer.is_active(source.number) {
@@ -154,7 +164,9 @@ impl Packs {
         step.damaged.extend(moves.iter().filter(|read| !read.intact).map(|read| read.entry.chunk));
         step.moved_bytes = moves.iter().map(|read| u64::from(read.entry.length)).sum();
         let copies: Vec<_> = moves.into_iter().map(|read| read.copy).collect();
-        self.store(&mut writer, &copies, !step.damaged.is_empty())?;
+        // Without synced receipts, a damaged record would be taken for a torn one after a power cut.
+        let sync_receipts = !step.damaged.is_empty();
+        self.store(&mut writer, &copies, sync_receipts)?;
         self.table.lock().compacted_bytes += step.moved_bytes;
         Ok(step)
     }

@@ -33,8 +33,10 @@ impl Packs {
         let deleted = chosen.deleted.clone();
         drop(table);
         let file = self.file(name);
-        // A failure is not retried before the next deletion, unless the container could not be opened just now.
-        if file.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound) {
+        // The container is marked in advance, so that a failure below is not retried before its next deletion. Only a
+        // failure to open a file that exists is retried.
+        let is_retried = file.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
+        if !is_retried {
             self.table.lock().mark_punched(name.number);
         }
         drop(writer);
@@ -62,12 +64,13 @@ impl Packs {
     }
 }
 
-/// Returns the whole pages within the runs of adjacent records, up to `limit`. Receipts lie between such runs, and stay.
+/// Returns the whole pages within the runs of adjacent records, up to `limit`. A *receipt*, which proves that the
+/// records before it are complete, lies between two such runs, and so stays.
 fn holes(entries: &[Entry], limit: u64) -> impl Iterator<Item = Range<u64>> {
     let runs = entries.chunk_by(|one, next| one.end() == u64::from(next.offset));
     runs.filter_map(move |run| {
-        Some(
-            u64::from(run.first()?.offset).next_multiple_of(PAGE)..run.last()?.end().min(limit) / PAGE * PAGE,
-        )
+        let start = u64::from(run.first()?.offset).next_multiple_of(PAGE);
+        let end = run.last()?.end().min(limit) / PAGE * PAGE;
+        Some(start..end)
     })
 }

@@ -41,10 +41,14 @@ impl Quarantine {
         // so that no higher copy can be among the first either.
         let mut add = |entry: QuarantineEntry, length| {
             let key = (entry.replica, entry.version, entry.until_unix_s);
-            if Some(key) >= from {
+            if from.is_none_or(|from| key >= from) {
                 first.insert(key, (entry, length));
             }
-            first.len() <= max || first.pop_last().is_some_and(|(last, _)| last != key)
+            if first.len() <= max {
+                return true;
+            }
+            let dropped = first.pop_last();
+            dropped.is_some_and(|(dropped_key, _)| dropped_key != key)
         };
         for (entry, length) in self.list_files() {
             add(entry, length);

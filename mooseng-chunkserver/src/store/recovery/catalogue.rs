@@ -1,8 +1,8 @@
 //! The catalogue lists a disk's copies in one file, so that startup need not read every sidecar.
 //!
-//! It is written at a clean shutdown and periodically. `disk/change_log.rs` logs later changes, and startup reads the sidecars
-//! of those copies. Both files are in `incoming/`, which an earlier release empties before it changes a copy. The
-//! format is in `docs/formats/chunk-file.md`.
+//! It is written at a clean shutdown and periodically. `disk/change_log.rs` logs later changes, and startup reads the
+//! sidecars of those copies. Both files are in `incoming/`. A release that does not know them empties that directory
+//! before it changes a copy, so it leaves no outdated catalogue behind. The format is in `docs/formats/chunk-file.md`.
 
 use std::io;
 use std::path::Path;
@@ -36,7 +36,9 @@ impl Catalogue {
     /// Reads the disk's catalogue and resumes its change log. Returns an empty catalogue if there is no valid one.
     pub(in crate::store) fn read(disk: &ChunkDisk) -> Self {
         let read = Self::load(disk).unwrap_or_default();
-        let is_valid = disk.change_log.resume(read.generation) || read.generation == 0;
+        let has_log = disk.change_log.resume(read.generation);
+        // Without its log, the changes since the catalogue are unknown. Only generation 0 needs none.
+        let is_valid = has_log || read.generation == 0;
         if is_valid { read } else { Self::default() }
     }
 
@@ -56,7 +58,8 @@ impl Catalogue {
         disk.change_log.begin(generation)?;
         let bytes = Self::new(generation, list()).encode();
         let written = disk.disk.write_whole(&disk.change_log.catalogue(), &bytes);
-        for unused in disk.change_log.keep_only(if written.is_ok() { generation } else { generation - 1 }) {
+        let generation_in_force = if written.is_ok() { generation } else { generation - 1 };
+        for unused in disk.change_log.keep_only(generation_in_force) {
             disk.layout().remove_if_exists(&unused)?;
         }
         written
@@ -119,7 +122,7 @@ impl Catalogue {
             Some((replica, ChunkVersion::from_raw(u32::from_le_bytes(*version))))
         };
         let copies: Vec<_> = entries.iter().map(entry).collect::<Option<_>>()?;
-        copies.is_sorted_by(|one, next| one.0 < next.0).then(|| Self::new(generation, copies))
+        copies.is_sorted_by(|(one, _), (next, _)| one < next).then(|| Self::new(generation, copies))
     }
 }
 

@@ -46,6 +46,7 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
     disk.recreate_logged_copies()?;
     disk.space().measure()?;
     let mut found = Vec::new();
+    // The copies are spread over 256 directories by `low`, the lowest byte of their chunk id.
     let all: Vec<u8> = (0..=255).collect();
     for (low, names) in all.iter().zip(parallel_map(&all, DIRECTORIES_PER_READER, |low| names_in(disk, *low)))
     {
@@ -58,12 +59,14 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
         for (replica, (has_data, has_sidecar)) in names {
             let listed = catalogue.find(disk, replica);
             match ((has_data, has_sidecar), listed) {
+                // The catalogue vouches for this copy, so its sidecar need not be read.
                 ((true, true), Some(version)) if disk.create_log.version(replica).is_none() => {
                     let flags = HeaderFlags { version, interrupted: false, in_doubt: false };
                     found.push(ScannedCopy { replica, flags, dirty: false, packed: false });
                 }
                 ((true, true), _) => unlisted.push(replica),
-                // A deletion was interrupted, or an unpacking or a fetch whose record is still valid.
+                // One of the two files is missing. A crash has interrupted a deletion, or else an unpacking or a fetch,
+                // in which case the copy's record in a container is still valid.
                 _ if deleted.contains(&replica) || packed_version(disk, replica).is_some() => {
                     remove_incomplete(disk, replica)?;
                     disk.disk.sync_dir(&disk.layout().directory(replica))?;
@@ -76,6 +79,7 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
         for (replica, header) in unlisted.iter().zip(headers) {
             match header? {
                 Ok(header) => found.push(ScannedCopy::new(&header)),
+                // The copy also has a record in a container, so the invalid files do not make it broken.
                 Err(_) if packed_version(disk, *replica).is_some() => disk.move_duplicate_aside(*replica),
                 Err(why) => discard_invalid(disk, *replica, &why)?,
             }
@@ -165,7 +169,10 @@ fn finish_publishing(disk: &ChunkDisk) -> io::Result<()> {
         };
         let data = disk.layout().data_path(fetched.replica);
         let meta = disk.layout().meta_path(fetched.replica);
-        if length(&meta)?.is_some() || packed_version(disk, fetched.replica) >= Some(header.version) {
+        let has_sidecar_in_place = length(&meta)?.is_some();
+        let is_record_as_new =
+            || packed_version(disk, fetched.replica).is_some_and(|version| version >= header.version);
+        if has_sidecar_in_place || is_record_as_new() {
             continue;
         }
         disk.change_log.record(fetched.replica)?;
