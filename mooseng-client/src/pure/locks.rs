@@ -2,6 +2,8 @@
 //!
 //! Calls, replies and the time go in, and [`Effect`]s come out. A file has at most one [`Job`] in progress. See
 //! docs/design/locks.md for the protocol.
+//!
+//! While the client has a file's *delegation*, it decides about that file's locks without asking the masters.
 
 mod fencing;
 mod file;
@@ -98,6 +100,7 @@ impl Locks {
 
     /// Handles the recall of a file's delegation.
     pub fn recall(&mut self, inode: InodeId, now: Conditions) {
+        // A recall shows that the masters support locks, even if the client has yet to learn that.
         let known = Conditions { is_supported: true, ..now };
         self.files.entry(inode).or_insert_with(|| FileLocks::new(inode, known)).recall();
         self.advance(inode, now);
@@ -216,6 +219,8 @@ impl Locks {
         if let Some(touched) = &mut self.touched {
             touched.push(inode);
         }
+        // While a process waits at the masters, a delegation of another file could hide a wait from the leader's search
+        // for deadlocks; see `expose_waits`.
         let may_delegate = self.totals.delegations < DELEGATIONS_MAX
             && !self
                 .active_files()

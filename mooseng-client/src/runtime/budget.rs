@@ -59,12 +59,11 @@ impl Account {
     ) -> Option<Permit> {
         // This predicate also takes the bytes: when it returns `false`, they belong to the share.
         let is_full = |budget: &mut Budget| !budget.take(&mut self.share.lock(), group, bytes, span);
-        let is_taken = !self
-            .shared
-            .freed
-            .wait_while_for(&mut self.shared.budget.lock(), is_full, time_limit)
-            .timed_out();
-        is_taken.then(|| Permit { account: Arc::clone(self), bytes, is_stalled: false })
+        let wait = self.shared.freed.wait_while_for(&mut self.shared.budget.lock(), is_full, time_limit);
+        if wait.timed_out() {
+            return None;
+        }
+        Some(Permit { account: Arc::clone(self), bytes, is_stalled: false })
     }
 
     fn change(&self, change: impl FnOnce(&mut Budget, &mut Share)) {
@@ -98,6 +97,7 @@ impl Permit {
     /// Merges `other`, which must belong to the same account.
     pub(crate) fn merge(&mut self, mut other: Self) {
         debug_assert!(Arc::ptr_eq(&self.account, &other.account));
+        // `other` is emptied, so that its drop returns nothing to the budget.
         self.bytes += std::mem::take(&mut other.bytes);
     }
 }

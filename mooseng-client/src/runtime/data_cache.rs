@@ -1,6 +1,7 @@
 //! Caches read-ahead pieces until the program or the kernel has consumed them. The size is bounded in bytes.
 //!
-//! A piece that a stream is about to read is never evicted, because it would be fetched twice. The streams share the space.
+//! A *stream* is a sequential reader of a file. A piece that a stream is about to read is never evicted, because it
+//! would be fetched twice. The streams share the space.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -160,6 +161,7 @@ impl DataCache {
         if own >= 2 * free {
             return Err(Refusal::Full);
         }
+        // One place is left for the piece that is being claimed.
         evict(pieces, limit - 1, is_kept);
         Ok(())
     }
@@ -174,6 +176,7 @@ impl DataCache {
     /// Returns a range of the file from a piece, after waiting for its fetch. A fetch that is stuck in the queue, behind
     /// those of other files, is cancelled: the caller reads for itself.
     pub(crate) fn read(&self, key: PieceKey, range: Range<u64>, now: Duration) -> Result<Option<Bytes>> {
+        // This predicate also marks the piece as awaited, so that the end of its fetch wakes this reader.
         let waits = |pieces: &mut Pieces| {
             pieces.get_mut(&key).is_some_and(|piece| {
                 piece.is_awaited = true;
@@ -193,6 +196,7 @@ impl DataCache {
         }
     }
 
+    /// Returns the condition variable that is signalled when this piece's fetch ends.
     fn loaded(&self, key: PieceKey) -> &Condvar {
         // The streams of different files often stand at the same offset.
         let hash = key.inode.raw().wrapping_mul(31).wrapping_add(key.number);
@@ -223,9 +227,9 @@ fn evict(pieces: &mut Pieces, remaining: usize, is_kept: impl Fn(&Piece) -> bool
 fn consume(pieces: &mut Pieces, key: PieceKey, range: Range<u64>, now: Duration) -> Option<Bytes> {
     let piece = pieces.get_mut(&key)?;
     let State::Ready(data) = &piece.state else { return None };
-    let inside =
+    let within_piece =
         range.start.checked_sub(piece.range.start)? as usize..(range.end - piece.range.start) as usize;
-    let data = data.slice_ref(data.get(inside)?);
+    let data = data.slice_ref(data.get(within_piece)?);
     piece.unread = piece.unread.saturating_sub(data.len() as u64);
     piece.used = now;
     if piece.unread == 0 {

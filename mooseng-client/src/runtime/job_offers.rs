@@ -1,4 +1,7 @@
-//! Relays the requests for jobs on trees.
+//! Relays a program's requests for jobs on trees, such as a clone or a removal, to the masters.
+//!
+//! The program takes several steps under one token: it names the source of a clone, *offers* the request to the
+//! directory that is to change, and then has it relayed. The mount remembers the offer between these steps.
 //!
 //! A caller names no inode itself. It reaches the source and the directory that changes through the kernel, which checks
 //! the way there, and that the mount is writable. The masters check the caller's permissions from there on.
@@ -72,8 +75,9 @@ impl JobOffers {
         self.0.lock().change(key, |offer| offer.source = Some(directory));
     }
 
-    /// Records the encoded request for a job that changes this directory. A job would pass over any mount at or below its
-    /// entry, which may be there to protect it; `may_be_covered` tells that from the name.
+    /// Records the encoded request for a job that changes this directory. A job would ignore any mount at or below the
+    /// entry that it changes, and that mount may be there to protect the entry. The job is therefore refused if
+    /// `may_be_covered` says that the entry with this name may have such a mount.
     pub(crate) fn offer(
         &self,
         directory: InodeId,

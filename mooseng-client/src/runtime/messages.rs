@@ -302,6 +302,7 @@ pub fn sync_shard(grant: &Grant, position: usize) -> pb::SyncChunkRequest {
     }
 }
 
+/// Returns the id and the token of the shard on the server at `position`. Shard indexes start at 1.
 fn shard_at(grant: &Grant, position: usize) -> (ReplicaId, Bytes) {
     let index = u8::try_from(position + 1).ok().and_then(|index| ReplicaId::new(grant.chunk.chunk, index));
     let token = grant.parts.as_ref().and_then(|shards| shards.tokens.get(position));
@@ -356,6 +357,7 @@ fn narrow(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
+/// Returns the servers after the first, which receives the request and passes it on.
 fn chain_tail(grant: &Grant) -> Vec<pb::ServerAddress> {
     let address = |at: &Placement| pb::ServerAddress {
         server: at.server.raw(),

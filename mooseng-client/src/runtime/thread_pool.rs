@@ -199,11 +199,13 @@ impl<Q: JobQueue> ThreadPool<Q> {
             let is_watching = place + 1 == queue.state.idle.len();
             let delay = if is_watching { queue.delay() } else { None };
             if delay == Some(Duration::ZERO) {
+                // A delayed job is due, so this thread, the last in `idle`, wakes itself.
                 queue.state.idle.pop();
                 return Some(queue);
             }
             // `None` means that the thread has been idle for long enough to end.
             let left = self.0.idle_max.checked_sub(idle).filter(|left| !left.is_zero());
+            // The watching thread outlasts its idle time if the pool keeps one thread, or if a job is waiting.
             let stays = is_watching && (queue.state.keeps_one || queue.demand() > 0);
             if left.is_none() && !stays {
                 queue.state.idle.remove(place);
@@ -212,10 +214,10 @@ impl<Q: JobQueue> ThreadPool<Q> {
             }
             // A thread that stays beyond its idle time wakes periodically while the pool has others, to find out
             // whether it is still the last in `idle`.
-            let again = (queue.state.threads > 1).then_some(IDLE_MAX);
+            let recheck = (queue.state.threads > 1).then_some(IDLE_MAX);
             drop(queue);
             let parked = Instant::now();
-            match [delay, left.or(again), trim.timeout()].into_iter().flatten().min() {
+            match [delay, left.or(recheck), trim.timeout()].into_iter().flatten().min() {
                 Some(timeout) => std::thread::park_timeout(timeout),
                 None => std::thread::park(),
             }

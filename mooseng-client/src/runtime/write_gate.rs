@@ -1,4 +1,7 @@
 //! Admits changes to a cell according to its role, and holds them while the primary of its junction is switched.
+//!
+//! A switch makes a mirror the primary. Before it, the leader has each client *flush*: the client holds new changes,
+//! saves its dirty data, and reports the outcome. The leader's requests for that are numbered *attempts*.
 
 use std::cell::Cell;
 
@@ -11,7 +14,8 @@ use crate::common::interrupt::{self, POLL_INTERVAL};
 use crate::pure::cell_map::roles::Access;
 
 thread_local! {
-    /// The thread is within an admitted change, whose further steps must not wait for a flush that waits for them.
+    /// Whether the thread is within an admitted change. A flush waits for that change, so its further steps pass the
+    /// gate; they would deadlock otherwise.
     static IS_ADMITTED: Cell<bool> = const { Cell::new(false) };
 }
 

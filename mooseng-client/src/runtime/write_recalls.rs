@@ -102,9 +102,13 @@ impl WriteRecallHandler {
     pub(crate) fn handle(&mut self, body: Bytes) {
         let recall = pb::Recall::decode(body).map_err(|error| error.to_string());
         match recall.and_then(|recall| Recall::try_from(recall).map_err(|error| error.to_string())) {
-            Ok(recall) if self.accept(recall) => self.acknowledge(recall),
-            Ok(Recall { what, .. }) => {
-                tracing::debug!(?what, "the recall queue is full; the leader will resend the recall");
+            Ok(recall) => {
+                if self.accept(recall) {
+                    self.acknowledge(recall);
+                } else {
+                    let what = recall.what;
+                    tracing::debug!(?what, "the recall queue is full; the leader will resend the recall");
+                }
             }
             Err(error) if !self.has_logged_error => {
                 self.has_logged_error = true;

@@ -53,6 +53,7 @@ impl DataMap {
     /// Returns the first offset from `offset` on that is data or a hole, counting `dirty` as data. A result beyond the
     /// section only says where to continue.
     pub(crate) fn seek(&self, dirty: &[Range<u64>], mut offset: u64, whence: Whence) -> u64 {
+        // Yields the next range of committed data and the next dirty range.
         let next = |offset| {
             [&self.data[..], dirty].into_iter().filter_map(move |ranges| first_after(ranges, offset))
         };
@@ -89,6 +90,7 @@ pub(crate) fn dirty_blocks(file: &File, offset: u64) -> Vec<Range<u64>> {
 /// Returns the map of the committed data at `offset`, if it is known.
 pub(crate) fn data_map(file: &File, offset: u64) -> Option<Arc<DataMap>> {
     let attr = file.content.attr()?;
+    // A file without a count of allocated bytes has no holes, so its map needs no request.
     if attr.allocated().is_none() {
         let data = std::iter::once(0..attr.size).collect();
         return Some(Arc::new(DataMap { attr, section: 0..u64::MAX, data, is_inline: false }));
@@ -98,8 +100,8 @@ pub(crate) fn data_map(file: &File, offset: u64) -> Option<Arc<DataMap>> {
     file.data_map.clone().filter(|map| state(&map.attr) == state(&attr) && map.section.contains(&offset))
 }
 
-/// Whether the committed file has holes, and a write lease on it awaits a commit. The masters doubt a chunk's holes
-/// if its lease ends without one.
+/// Whether the committed file has holes, and a write lease on it awaits a commit. If a lease ends without a commit,
+/// the masters can no longer rely on the holes of its chunk.
 pub(crate) fn has_holes_under_lease(file: &File) -> bool {
     file.content.attr().is_some_and(|attr| attr.allocated().is_some())
         && !file.leases.is_empty()

@@ -1,5 +1,7 @@
 //! Tracks open files and their reporting to the masters. Pure.
 //!
+//! A *release* tells the masters that files are closed, and a *list* tells a new leader all files that are open.
+//!
 //! Opens and releases share one counter. The masters keep for each file the number under which it was opened: a release
 //! closes only earlier opens, and a list replaces only the opens that it covers. Requests on different connections may
 //! therefore be reordered, and an open in flight while a list is built is not lost.
@@ -32,7 +34,7 @@ struct Entry {
     /// The number of known changes by other clients, and its value at the last revalidation.
     changes: u64,
     revalidated: u64,
-    /// The change count for which the kernel drops its pages, if it has read none since.
+    /// The change count at which a recall made the kernel drop the file's pages; `None` if it may have pages.
     no_pages_since: Option<u64>,
     /// The leader pushes the ranges of further commits.
     is_watched: bool,
@@ -202,8 +204,10 @@ impl OpenFiles {
 
     /// The same for a call that began at this change count. A later recall drops that call's pages too.
     pub(crate) fn gets_pages_as_of(&mut self, inode: InodeId, changes: u64) {
-        if let Some(entry) = self.open.get_mut(&inode) {
-            entry.no_pages_since.take_if(|since| *since <= changes);
+        if let Some(entry) = self.open.get_mut(&inode)
+            && entry.no_pages_since.is_some_and(|since| since <= changes)
+        {
+            entry.no_pages_since = None;
         }
     }
 

@@ -199,6 +199,7 @@ impl FileLocks {
         mode: Option<LockMode>,
         totals: &Totals,
     ) -> Result<()> {
+        // A change that lowers the number of locks counts as no growth, and is always allowed.
         let growth = usize::try_from(self.held.growth(owner, range, mode)).unwrap_or(0);
         let fits = self.held.len() + growth <= FILE_LOCKS_MAX && totals.locks + growth <= LOCKS_MAX;
         if fits || growth == 0 { Ok(()) } else { Err(FsError::NoLocks.into()) }
@@ -244,6 +245,7 @@ impl FileLocks {
         let is_releasing = self.calls.iter().any(|call| call.stage == Stage::Releasing);
         let was_locked = !self.held.is_empty() || is_releasing;
         totals.locks -= self.held.len();
+        // `fail` removes the call, so this fails every call.
         while was_locked && let Some(call) = self.calls.first() {
             self.fail(call.id, FsError::LocksRevoked.into(), totals);
         }
@@ -323,11 +325,13 @@ impl FileLocks {
     fn early_result(&self, call: &Call, now: Conditions, totals: &Totals) -> Option<Result<Option<Lock>>> {
         let age = now.time.saturating_sub(call.received);
         let is_interrupted = call.is_interrupted && (age >= GRACE || call.waits_for_holder());
+        // A release is complete once the masters have no surplus for its owner. After a signal, the caller does not
+        // wait for that.
         if call.stage == Stage::Releasing {
             return (is_interrupted || !self.surplus.contains(&call.lock.owner)).then_some(Ok(None));
         }
         if let Some(running) = self.running.as_ref().filter(|running| running.call == Some(call.id)) {
-            // A downgrade cannot be undone.
+            // A downgrade cannot be undone, so a call whose request makes one waits for the reply despite a signal.
             return (is_interrupted && !running.action.releases()).then_some(Err(ClientError::Interrupted));
         }
         if is_interrupted {

@@ -1,5 +1,7 @@
 //! Describes the locks for the ledger, and rebuilds them from an earlier process's records.
 //!
+//! The *ledger* is shared memory with the records from which a new process, the *successor*, takes over a mount.
+//!
 //! A successor does not know which requests reached the masters. It returns every delegation, which is harmless if it has
 //! none, and assumes that the masters have every lock for an owner that was changing its own.
 
@@ -36,9 +38,9 @@ impl Locks {
         let mut records = Vec::new();
         for (key, (_, programs)) in self.fenced.iter().filter(|((of, _), _)| *of == inode) {
             let (_, owner) = *key;
-            let standing =
+            let status =
                 if self.forfeited.contains(key) { OwnerStatus::Forfeited } else { OwnerStatus::Fenced };
-            records.extend(programs.iter().map(|program| Record::Owner(inode, owner, *program, standing)));
+            records.extend(programs.iter().map(|program| Record::Owner(inode, owner, *program, status)));
         }
         let Some(file) = self.files.get(&inode) else { return records };
         let generation =
@@ -88,8 +90,8 @@ impl Locks {
             }
         }
         for record in records {
-            let Record::Owner(inode, owner, program, standing) = *record else { continue };
-            self.inherit_owner((inode, owner), program, standing, fate(inode, owner));
+            let Record::Owner(inode, owner, program, status) = *record else { continue };
+            self.inherit_owner((inode, owner), program, status, fate(inode, owner));
         }
     }
 
@@ -97,11 +99,11 @@ impl Locks {
         &mut self,
         key: (InodeId, LockOwner),
         program: Program,
-        standing: OwnerStatus,
+        status: OwnerStatus,
         fate: LockRecovery,
     ) {
         let (inode, owner) = key;
-        let is_holding = (standing, fate) == (OwnerStatus::Holding, LockRecovery::Kept);
+        let is_holding = (status, fate) == (OwnerStatus::Holding, LockRecovery::Kept);
         match self.files.get_mut(&inode) {
             Some(file) if is_holding => file.programs.add(owner, program),
             Some(file) if file.place == Place::Masters => {
@@ -116,10 +118,12 @@ impl Locks {
                 }
             }
         }
-        if !is_holding && standing != OwnerStatus::Unsettled && fate != LockRecovery::Released {
+        // The owner is fenced if it was so before or loses its locks now, unless it has closed the file. An unsettled
+        // record says nothing about the locks that programs hold.
+        if !is_holding && status != OwnerStatus::Unsettled && fate != LockRecovery::Released {
             let (_, programs) = self.fenced.entry(key).or_insert((program.process.unwrap_or(0), Vec::new()));
             programs.push(program);
-            if standing == OwnerStatus::Forfeited {
+            if status == OwnerStatus::Forfeited {
                 self.forfeited.insert(key);
             }
         }

@@ -41,6 +41,7 @@ impl FileLocks {
         self.running = Some(Running { action, call, started: now.time, is_void: false });
     }
 
+    /// Returns the index of the call that needs a request next. A call whose lock is reserved comes first.
     fn next_call(&self, now: Conditions) -> Option<usize> {
         let is_due = |call: &Call| match call.stage {
             Stage::New => true,
@@ -80,7 +81,7 @@ impl FileLocks {
         let Some(Running { action, call, started, is_void: false }) = self.running.take() else { return };
         let may_be_revoked = !now.is_confirmed && now.time >= started + GRANT_TRUSTED_FOR;
         match (action, result) {
-            // The masters have not executed it, and the next job repeats it.
+            // The masters have not executed the request, and the next job repeats it.
             (_, Err(ClientError::Refused(FsError::LocksRevoked))) => {}
             (_, Ok(Outcome::Delegated)) => self.delegate(totals),
             (Action::Query(Query::Cancel, ..), _) => {}
@@ -140,6 +141,7 @@ impl FileLocks {
         }
     }
 
+    /// Applies the masters' answer to an acquisition or a query that was made for the call `id`.
     fn answered(
         &mut self,
         id: Option<u64>,
@@ -152,7 +154,7 @@ impl FileLocks {
             self.stored.set(lock);
         }
         let Some(call) = self.calls.iter_mut().find(|call| Some(call.id) == id) else {
-            // The call was interrupted.
+            // The call was interrupted, so whatever it has obtained is given up: the lock, or its place in the queue.
             self.surplus.insert(lock.owner);
             if let Outcome::Pending(ticket) | Outcome::Free(ticket) = outcome {
                 self.cancel(lock, ticket);

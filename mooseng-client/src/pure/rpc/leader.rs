@@ -29,6 +29,7 @@ pub struct LeaderHint {
     is_announced: bool,
     /// Counts the changes of the presumed leader. It is unrelated to the Raft term.
     term: u64,
+    /// Counts the changes that a master has reported.
     updates: u64,
     timers: Timers,
 }
@@ -70,9 +71,9 @@ impl LeaderHint {
 
     /// Records the master addresses reported by the leader.
     pub fn set_masters(&mut self, addresses: &[String]) {
-        let new = |address: &&String| !self.configured.iter().any(|known| **known == ***address);
+        let is_new = |address: &&String| !self.configured.iter().any(|known| **known == ***address);
         let new: Vec<Arc<str>> =
-            addresses.iter().filter(new).take(MASTERS_MAX).map(|address| address.as_str().into()).collect();
+            addresses.iter().filter(is_new).take(MASTERS_MAX).map(|address| address.as_str().into()).collect();
         self.masters = self.configured.iter().cloned().chain(new).collect();
     }
 

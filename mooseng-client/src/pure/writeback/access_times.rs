@@ -38,6 +38,7 @@ impl AccessTimes {
     /// Handles a read at the wall-clock time `wall`. Returns whether the access time changed.
     pub(crate) fn read(&mut self, stored: &Attributes, wall: TimeNs, now: Duration) -> bool {
         let atime = self.visible(stored);
+        // The `relatime` rule: the access time is updated if it is no later than the last change, or is a day old.
         let is_outdated = atime <= stored.mtime.max(stored.ctime) || atime.plus_ms(DAY_MS) <= wall;
         let has_room = self.pending.len() < PENDING_MAX || self.pending.contains_key(&stored.inode);
         if !is_outdated || !has_room || stored.flags().has(InodeFlags::IMMUTABLE) || stored.is_in_snapshot() {

@@ -1,5 +1,6 @@
 //! Decides which files may buffer more dirty data, so that stalled files block no others and memory stays bounded. Pure.
 //!
+//! Two bounds apply: the *limit* of the whole mount, and the *span*, the amount of dirty data that one cell can use.
 //! See docs/design/data-path.md for the rules and their reasons.
 
 use std::collections::BTreeMap;
@@ -63,7 +64,8 @@ impl Budget {
         let fits_span = in_cell + bytes <= span.saturating_add(borrowed) || share.bytes < FIRST_WINDOW;
         let fits = fits_span && self.used + bytes <= self.limit + borrowed;
         let in_group = self.groups.entry(group).or_default();
-        if !fits && *in_group + bytes > self.guaranteed {
+        let is_guaranteed = *in_group + bytes <= self.guaranteed;
+        if !fits && !is_guaranteed {
             return false;
         }
         *in_group += bytes;

@@ -64,6 +64,7 @@ pub(crate) struct Credits {
     heard_at: Duration,
     trees: BTreeMap<InodeId, Tree>,
     trees_since: Duration,
+    /// The accounts that are known to have no quota.
     unlimited: BTreeSet<Account>,
     /// Which bytes quotas count, where that has mattered.
     counts: BTreeMap<Account, ByteCount>,
@@ -159,6 +160,7 @@ impl Credits {
         for account in accounts {
             let amount = match self.counts.get(&account) {
                 _ if !self.may_limit(account) => continue,
+                // Both ways of counting give the same amount, so it does not matter which one the account uses.
                 _ if allocated == Some(length) => length,
                 // The caller did not know that an account counts allocated bytes, and must work out its need again.
                 Some(ByteCount::Allocated) if allocated.is_none() => return Spending::Wait,
@@ -183,7 +185,7 @@ impl Credits {
         Spending::Spent(debits.into_iter().map(|(account, _)| account).collect())
     }
 
-    /// Makes an account busy for the caller, unless it is so for another.
+    /// Tells the caller to get more credit and marks the account busy, or to wait if another thread is busy with it.
     fn lacks(&mut self, account: Account, lack: Amount, now: Duration) -> Spending {
         let balance = self.balances.entry(account).or_default();
         balance.used_at = now;
@@ -222,14 +224,14 @@ impl Credits {
 
     /// Returns the accounts whose credit must be returned. They are busy until [`Self::release`].
     pub(crate) fn take_due(&mut self, now: Duration) -> Vec<Account> {
-        let due = self.balances.iter_mut().filter(|(_, balance)| {
-            !balance.is_busy && (balance.is_recalled || now >= balance.used_at + IDLE)
-        });
-        due.map(|(account, balance)| {
-            balance.is_busy = true;
-            *account
-        })
-        .collect()
+        let mut due = Vec::new();
+        for (account, balance) in &mut self.balances {
+            if !balance.is_busy && (balance.is_recalled || now >= balance.used_at + IDLE) {
+                balance.is_busy = true;
+                due.push(*account);
+            }
+        }
+        due
     }
 
     /// Gives up the credit of a busy account. Returns whether all that was spent is buffered, and can be flushed.
@@ -242,6 +244,7 @@ impl Credits {
     /// Ends a thread's work on an account. `is_returned` says that the masters record no credit for it any more.
     pub(crate) fn release(&mut self, account: Account, is_returned: bool) {
         let is_unused = |balance: &Balance| balance.spenders == 0 && !balance.is_recalled;
+        // An account that has no quota needs no balance either, once nothing refers to it.
         if is_returned || !self.may_limit(account) && self.balances.get(&account).is_some_and(is_unused) {
             self.balances.remove(&account);
         } else {

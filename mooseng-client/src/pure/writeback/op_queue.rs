@@ -133,6 +133,7 @@ impl<T> OpQueue<T> {
         if self.orders_contents() { ORDERED_ENOUGH } else { BATCH_MAX }
     }
 
+    /// Recomputes the backlog from the queue.
     fn measure(&mut self) {
         self.backlog = Backlog::default();
         if self.has_large_batches() {
@@ -157,7 +158,7 @@ impl<T> OpQueue<T> {
     /// Returns the number of operations in the next batch.
     fn batch_len(&self) -> usize {
         let sendable =
-            self.send_statuses.iter().take_while(|standing| **standing != SendStatus::Dropped).count();
+            self.send_statuses.iter().take_while(|status| **status != SendStatus::Dropped).count();
         if !self.has_large_batches() {
             return sendable.min(BATCH_MAX);
         }
@@ -165,6 +166,7 @@ impl<T> OpQueue<T> {
             *sum += change.logged_bytes();
             Some(*sum)
         });
+        // The batch has at least one operation, however large that is.
         sums.take_while(|sum| *sum <= LARGE_BATCH_BYTES).count().max(1)
     }
 
@@ -337,8 +339,10 @@ impl<T> OpQueue<T> {
     fn end(&mut self, done: usize, now: Duration) {
         self.in_flight = None;
         self.contents.end_batch(now);
-        self.send_statuses.drain(..done.min(self.waiting.len()));
-        self.sent += self.waiting.drain(..done.min(self.waiting.len())).count() as u64;
+        let removed = done.min(self.waiting.len());
+        self.send_statuses.drain(..removed);
+        self.waiting.drain(..removed);
+        self.sent += removed as u64;
         if done > 0 {
             self.since = now;
             self.rejections.head_done();
@@ -381,7 +385,9 @@ impl<T> OpQueue<T> {
             cache.new_epoch();
         }
         self.end(done, now.at);
-        let (error, head) = refused.zip(self.waiting.front())?;
+        let error = refused?;
+        // `end` has removed the accepted operations, so the refused one is the first.
+        let head = self.waiting.front()?;
         let [one, other] = head.directories();
         for inode in [head.inode, one, other] {
             cache.invalidate(inode, now.stamp, now.at);

@@ -68,9 +68,9 @@ impl Rejections {
             return Some(RejectedOp { change, error, is_lost: true });
         };
         // The next operation on the object finds it under its new name.
-        let sources =
+        let mut sources =
             queue.iter_mut().filter(|later| later.inode == change.inode).filter_map(DelegatedOp::source_mut);
-        if let (Some(source), Some(target)) = (sources.into_iter().next(), next.target()) {
+        if let (Some(source), Some(target)) = (sources.next(), next.target()) {
             *source = target.clone();
         }
         queue.push_front(next);

@@ -40,6 +40,7 @@ impl ChunkClient {
     pub(crate) fn copy(&self, job: &WriteJob, spans: &[CopySpan]) -> CopyOutcome {
         let servers: Vec<&Placement> = job.grant.reachable().map(|(_, at)| at).collect();
         let turn = job.grant.code().map_or(0, |_| (job.piece.offset / PIECE_SIZE) as usize);
+        // `max(1)` avoids a division by zero if no server is reachable.
         let Some(at) = servers.get(turn % servers.len().max(1)) else { return CopyOutcome::Untouched };
         if self.ensure_responsive(&job.grant).is_err() {
             return CopyOutcome::Untouched;

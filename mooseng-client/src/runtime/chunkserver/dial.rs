@@ -46,7 +46,7 @@ impl ChunkClient {
             let limit = timeout + allowance(attempted).min(HANDSHAKE_MAX);
             let result = self.dial_once(placement, limit, keep_waiting);
             let now = self.clock.monotonic();
-            // A prompt failure is a refusal, which no link explains.
+            // A prompt failure is a refusal. Congestion cannot explain that, so the attempt is not repeated.
             let was_slow = matches!(result, Err(CallError::Transport(_))) && now >= attempted + timeout;
             if !was_slow || now >= begun + timeout + allowance(now) || !keep_waiting() {
                 return result;
@@ -68,14 +68,15 @@ impl ChunkClient {
         let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
         let (mut stream, hello) = self.metrics.pass::<pb::Hello, _>(address, connect)?;
         self.note_round_trip(placement.server, stream.socket(), begun);
-        let own = &self.identity.region;
+        let own_region = &self.identity.region;
         let timers = self.timers.get();
+        // This is the server's region if the cluster spans regions and the server names another one than the client.
         let other_region =
-            Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own);
+            Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own_region);
         self.hedging().set_region(placement.server, other_region);
         self.server(address)
             .is_in_other_region
-            .store(other_region.is_some() && !own.is_empty(), Ordering::Relaxed);
+            .store(other_region.is_some() && !own_region.is_empty(), Ordering::Relaxed);
         let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
         // A server that accepts no data is probed like one that does not reply.
         stream.writer().socket().set_write_timeout(Some(timers.probe_after())).map_err(failed)?;

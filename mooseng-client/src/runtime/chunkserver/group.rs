@@ -18,7 +18,8 @@ use crate::runtime::{messages, wire};
 const SLICE: Duration = Duration::from_millis(20);
 
 impl ChunkClient {
-    /// Returns the verified content of each file, as far as the server has it.
+    /// Returns the verified content of each file, as far as the server has it. If the request fails, the list is
+    /// empty.
     pub(crate) fn read_group(
         &self,
         server: &Placement,
@@ -67,11 +68,13 @@ impl ChunkClient {
     }
 }
 
+/// Returns a file's content if the reply has an acceptable version of it and every block matches its checksum.
 fn verified(member: &Member, chunk: pb::ChunkData) -> Option<Bytes> {
     // A file in a snapshot needs exactly its own version: a newer copy may have been written after the snapshot was
     // removed.
+    let (opened, _) = &member.content;
     let is_exact =
-        |version| !member.content.0.attr.is_in_snapshot() || version == member.source.chunk.version.raw();
+        |version| !opened.attr.is_in_snapshot() || version == member.source.chunk.version.raw();
     let read = chunk.read.filter(|read| member.source.accepts(read.version) && is_exact(read.version))?;
     let copy = ReplicaId::full_copy(member.source.chunk.chunk);
     let payload = (read.offset.into(), chunk.data);

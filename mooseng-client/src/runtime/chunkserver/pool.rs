@@ -32,8 +32,8 @@ struct Pooled {
 }
 
 impl ServerConnections {
-    /// Takes the connection that was used last. One that has rested is skipped if the server has closed it, and
-    /// any whose path a probe has found broken.
+    /// Takes the connection that was used last. Connections whose path a probe has found broken are dropped, and so are
+    /// those that the server has closed. The latter is checked only once `expire` has seen a connection idle.
     pub(crate) fn take_idle(&self) -> Option<FrameStream> {
         let pop = || self.idle.lock().pop();
         let is_open = |pooled: &Pooled| pooled.idle_since.is_none() || !wire::is_closed(&pooled.stream);
@@ -71,6 +71,7 @@ impl ServerConnections {
         let sockets: Vec<_> = late.iter().map(|pooled| pooled.stream.socket()).collect();
         let ready = Socket::readable(&sockets, Duration::ZERO).unwrap_or_default();
         let mut idle = self.idle.lock();
+        // Going backwards keeps `swap_remove` from moving a connection that has yet to be visited.
         for at in ready.iter().rev() {
             let pooled = late.swap_remove(*at);
             if idle.len() < IDLE_MAX {
@@ -83,6 +84,7 @@ impl ServerConnections {
     /// Closes the connections that have been unused for `timeout`. To be called periodically.
     pub(crate) fn expire(&self, now: Duration, timeout: Duration) {
         for pool in [&self.idle, &self.late] {
+            // A connection's idle time starts at the first call that sees it.
             pool.lock().retain_mut(|pooled| now < *pooled.idle_since.get_or_insert(now) + timeout);
         }
     }

@@ -25,8 +25,8 @@ use crate::pure::file::{ReadReply, ReadRequest, Source};
 /// How long a short-circuit descriptor is valid.
 const DESCRIPTOR_TTL: Duration = Duration::from_secs(1);
 /// Retry delays for a remote server or a packed copy, and for a copy whose descriptor was refused.
-const AGAIN: Duration = Duration::from_secs(60);
-const AGAIN_FOR_COPY: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(60);
+const RETRY_REFUSED_AFTER: Duration = Duration::from_secs(1);
 /// A single short read does not justify a descriptor; this many reads of one copy within [`DESCRIPTOR_TTL`] do.
 const SHORT: u64 = 128 << 10;
 const SHORT_READS: u32 = 3;
@@ -68,11 +68,11 @@ impl ReadsInFlight {
     /// Registers a read if one more is allowed. The caller must end it with the same arguments.
     fn begin(&mut self, server: ServerId, now: Duration) -> bool {
         let is_late = |(other, since): &(ServerId, Duration)| *other == server && now >= *since + LATE;
-        let may = self.0.len() < AT_ONCE_MAX && !self.0.iter().any(is_late);
-        if may {
+        let is_allowed = self.0.len() < AT_ONCE_MAX && !self.0.iter().any(is_late);
+        if is_allowed {
             self.0.push((server, now));
         }
-        may
+        is_allowed
     }
 
     /// Whether the concurrency limit is reached and no read is overdue.
@@ -120,8 +120,8 @@ impl LocalCopies {
         }
     }
 
-    /// Reads from a copy's file; returns `None` if the read must go to its server. `request_descriptor` requests that
-    /// the descriptor be sent to a mailbox.
+    /// Reads from a copy's file; returns `None` if the read must go to its server. `request_descriptor` asks the
+    /// server to send the descriptor to a mailbox, a local socket that receives it.
     pub(crate) fn read(
         &self,
         source: &Source,
@@ -173,7 +173,7 @@ impl LocalCopies {
         let is_long_shard_read = !replica.is_full_copy() && wanted.length >= SHORT;
         if source.intact
             || is_long_shard_read
-            || self.remote.lock().get(&server).is_some_and(|again| now < *again)
+            || self.remote.lock().get(&server).is_some_and(|retry_at| now < *retry_at)
         {
             return ReadPath::Remote;
         }
@@ -228,13 +228,14 @@ impl LocalCopies {
             return None;
         };
         if reply.packed {
-            self.copies.lock().entry(key).or_default().not_before = requested_at + AGAIN;
+            self.copies.lock().entry(key).or_default().not_before = requested_at + RETRY_AFTER;
             return None;
         }
+        // A server that passes no descriptor is treated as being on another machine.
         let file = match mailbox.take(&reply.receipt) {
             Ok(file) if reply.lent => file,
             _ => {
-                self.remote.lock().insert(server, requested_at + AGAIN);
+                self.remote.lock().insert(server, requested_at + RETRY_AFTER);
                 return None;
             }
         };
@@ -259,6 +260,7 @@ impl LocalCopies {
         let length = end - start;
         let mut buffer = buffers.take_unbounded(usize::try_from(length).ok()?);
         let is_long = CacheBypass::applies_to(length, replica.is_full_copy()) || end == copy_length;
+        // A long read of uncached data bypasses the page cache if `admit`, which also records the read, agrees.
         let past_cache = is_long && !descriptor.file.is_cached(start, length) && {
             let now = self.clock.monotonic();
             self.copies.lock().get_mut(&key).is_some_and(|copy| copy.past_cache.admit(now, start, length))
@@ -293,7 +295,7 @@ impl LocalCopies {
         let mut copies = self.copies.lock();
         let copy = copies.entry(key).or_default();
         copy.descriptor = None;
-        copy.not_before = now + AGAIN_FOR_COPY;
+        copy.not_before = now + RETRY_REFUSED_AFTER;
     }
 }
 

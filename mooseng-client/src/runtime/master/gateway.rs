@@ -1,4 +1,4 @@
-//! The requests that only a gateway makes.
+//! The requests that only the S3 gateway makes.
 
 use bytes::Bytes;
 use mooseng_protocol::rpc::Rpc;
@@ -63,19 +63,21 @@ impl GatewayRequests<'_> {
         replacement: &Replacement,
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
+        let (xattr_name, xattr_value) = &replacement.xattr;
         self.masters.namespace().post_op_attrs(self.masters.mutate("replace", |meta| pb::ReplaceRequest {
             meta: Some(meta),
             parent: parent.raw(),
             name: Bytes::copy_from_slice(name.as_bytes()),
             inode: replacement.new.map(InodeId::raw),
-            xattr: replacement.xattr.0.into(),
-            value: replacement.xattr.1.clone(),
+            xattr: (*xattr_name).into(),
+            value: xattr_value.clone(),
             expected_inode: replacement.expected.map(|(inode, _)| inode),
             expected_version: replacement.expected.map_or(0, |(_, version)| version),
             remover,
         })?)
     }
 
+    /// Returns, for each name that exists in the directory, its attributes and the value of `xattr`.
     pub(crate) fn describe_names(
         &self,
         parent: InodeId,
@@ -98,6 +100,7 @@ impl GatewayRequests<'_> {
         }
     }
 
+    /// Returns the page of a directory's log that begins at `since`; `None` if the masters keep no such log.
     pub(crate) fn changed_names(
         &self,
         parent: InodeId,

@@ -1,4 +1,5 @@
-//! Reads the cell map. Any master answers from its own copy, without a session or a leader, so the newest answer counts.
+//! Reads the cell map, which lists the cells, their junctions and their masters. Any master answers from its own copy,
+//! without a session or a leader, so the newest answer counts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,6 +116,7 @@ impl MapReader {
             }
             self.shared.identity.failure.check()?;
             interrupt::check()?;
+            // All masters are asked once one has completed without a sufficient answer, or the head start is over.
             let is_wide = state.peers.iter().any(|peer| peer.round >= round)
                 || self.shared.clock.monotonic() >= widen_at;
             let count = if is_wide { usize::MAX } else { 1 };
@@ -142,8 +144,9 @@ impl MapReader {
 }
 
 impl Shared {
+    /// Asks one master for its map, merges the answer into the state, and wakes the waiting callers.
     fn ask(&self, address: &str, kept: Option<FrameStream>, round: u64) {
-        // A master that has restarted has closed the kept connection.
+        // A master that has restarted has closed the kept connection, so a failure on it is retried on a new one.
         let reused = kept.and_then(|stream| self.request(address, Some(stream)).ok());
         let answer = reused.map_or_else(|| self.request(address, None), Ok);
         let now = self.clock.monotonic();
@@ -169,7 +172,8 @@ impl Shared {
                 Arc::make_mut(&mut state.map).absorb(&map);
             }
             Ok((_, Err(error), _)) => tracing::warn!(address, %error, "ignoring a malformed cell map"),
-            // A master of an earlier release cannot be in a cluster with cells.
+            // A master of an earlier release refuses the request. It cannot be in a cluster with cells, so its refusal
+            // confirms a map without any.
             Err(CallError::Refused(_)) if !state.map.has_cells() => {
                 state.answered_round = state.answered_round.max(round)
             }

@@ -20,7 +20,8 @@ use crate::pure::rpc::Timers;
 pub(super) const SLICE: Duration = Duration::from_millis(50);
 /// Maximum number of idle connections.
 const IDLE_MAX: usize = 32;
-/// A caller from which others keep taking the returned connections opens its own after this many times the patience.
+/// Other callers may take every returned connection first. A caller therefore opens its own after it has waited this
+/// many times `Bounds::patience`.
 const OVERTAKEN_MAX: u32 = 10;
 
 /// The limits on opening connections. They grow with the distance to the masters.
@@ -136,6 +137,7 @@ impl<C> Pool<C> {
                 state.dials += 1;
                 return Ok(Acquired::Dial(Slot(self)));
             }
+            // Once in each `SLICE`, the caller decides whether to go on waiting.
             let due = *checked.get_or_insert(now) + SLICE;
             if now < due {
                 self.available.wait_for(&mut state, due - now);
@@ -186,7 +188,10 @@ impl<C> Pool<C> {
     /// Drops the connections that have been idle for `timeout`, except the `kept` newest ones to the `leader`.
     pub(super) fn expire(&self, now: Duration, timeout: Duration, leader: &str, kept: usize) {
         let mut state = self.state.lock();
-        state.refused.take_if(|(_, until)| now >= *until + timeout);
+        if state.refused.as_ref().is_some_and(|(_, until)| now >= *until + timeout) {
+            state.refused = None;
+        }
+        // The oldest connection is visited first. `newer` counts the connections to the leader after the current one.
         let mut newer = state.idle.iter().filter(|idle| *idle.address == *leader).count();
         state.idle.retain_mut(|idle| {
             let is_to_leader = *idle.address == *leader;

@@ -13,8 +13,9 @@ fn cell_id(raw: u32) -> Result<CellId, BadMessage> {
     u16::try_from(raw).map(CellId::from_raw).map_err(|_| BadMessage { field: "cell" })
 }
 
+/// Decodes a cell's last report, if it has made one. Ages become times by counting back from `asked_at`.
 fn reported(cell: &pb::CellInfo, asked_at: Duration) -> Result<Option<Reported>, BadMessage> {
-    let Some((report, age_ms)) = cell.report.as_ref().zip(cell.report_age_ms) else { return Ok(None) };
+    let (Some(report), Some(age_ms)) = (&cell.report, cell.report_age_ms) else { return Ok(None) };
     let at_ms = millis(asked_at).saturating_sub_unsigned(age_ms);
     let role = |role: &pb::CellRole| {
         Ok::<_, BadMessage>(Role {
@@ -50,6 +51,7 @@ impl CellMap {
     pub(crate) fn from_wire(wire: pb::CellMap, asked_at: Duration) -> Result<Self, BadMessage> {
         let mut map = Self { version: (wire.epoch, wire.index), ..Self::default() };
         for pb::Junction { id, inode, path, primary, generation, .. } in wire.junctions {
+            // A shared junction has no primary. The wire has 0 for that, which is the id of the root cell.
             let primary = Some(cell_id(primary)?).filter(|primary| *primary != CellId::ROOT);
             let inode = InodeId::from_raw(inode);
             map.junctions.insert(id, Junction { id, inode, path, primary, generation });

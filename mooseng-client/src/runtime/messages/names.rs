@@ -19,6 +19,7 @@ fn bytes(name: &[u8]) -> Bytes {
 }
 
 /// Builds a create request. With `delegate_names`, the client also requests a delegation to create further names.
+/// `open` is the number of the open, if the create also opens the file.
 #[doc(hidden)]
 pub fn create(
     parent: InodeId,
@@ -84,12 +85,14 @@ pub fn rename(
     mode: RenameMode,
     delegate_names: bool,
 ) -> pb::RenameRequest {
+    let (parent, name) = from;
+    let (new_parent, new_name) = to;
     pb::RenameRequest {
         meta,
-        parent: from.0.raw(),
-        name: bytes(from.1.as_bytes()),
-        new_parent: to.0.raw(),
-        new_name: bytes(to.1.as_bytes()),
+        parent: parent.raw(),
+        name: bytes(name.as_bytes()),
+        new_parent: new_parent.raw(),
+        new_name: bytes(new_name.as_bytes()),
         no_replace: mode == RenameMode::NoReplace,
         exchange: mode == RenameMode::Exchange,
         delegate_names,

@@ -16,17 +16,24 @@ pub(crate) struct Member {
 }
 
 impl Member {
+    /// Returns `None` unless the file is small and lies entirely in one chunk that has identical full copies and is not
+    /// a patch.
     pub(crate) fn of(content: Content) -> Option<Self> {
-        let [chunk] = &content.1[..] else { return None };
-        let size = content.0.attr.size;
+        let (opened, chunks) = &content;
+        let [chunk] = &chunks[..] else { return None };
         let is_plain =
-            chunk.code.is_none() && chunk.below.is_none() && !chunk.differs && content.0.inline.is_none();
-        let source = (is_plain && size <= chunk.valid_length.min(SMALL_BYTES)).then(|| Source::of(chunk))?;
+            chunk.code.is_none() && chunk.below.is_none() && !chunk.differs && opened.inline.is_none();
+        let size = opened.attr.size;
+        if !is_plain || size > chunk.valid_length || size > SMALL_BYTES {
+            return None;
+        }
+        let source = Source::of(chunk);
         Some(Self { content, source })
     }
 
     pub(crate) fn size(&self) -> u64 {
-        self.content.0.attr.size
+        let (opened, _) = &self.content;
+        opened.attr.size
     }
 
     /// Returns the servers that are nearer than the rest, or all servers if none is.

@@ -4,6 +4,9 @@
 //! next copy. A server refuses a whole range for one damaged block, so a read that hits damage continues one block at a
 //! time. Copies or shards that are damaged in different blocks still yield the complete data.
 //!
+//! The read proceeds in *rounds*. A round tries the servers of one `Source`, the chunk's location as the masters gave
+//! it. If data is still missing afterwards, the caller locates the chunk again and begins the next round.
+//!
 //! A read fails only on evidence that a block is lost: every server has replied that it cannot supply the block, and
 //! has done so again after the masters have confirmed the layout. While any server is unavailable, the read retries
 //! until its timeout.
@@ -225,6 +228,7 @@ impl RangeRead {
             StripeStep::Done(bytes) => {
                 let Some(((from, _), _)) = self.block else { return Ok(RangeStep::Done(bytes)) };
                 let is_idle = stripe.is_idle();
+                // Data from shards has no damaged blocks, and no end of a copy beyond which zeros would follow.
                 self.accept(from, &bytes, &[], u64::MAX);
                 self.next_block(is_idle, hedging, now)
             }
@@ -274,6 +278,8 @@ impl RangeRead {
             index: 0,
             offset: from,
             length: to - from,
+            // With `whole`, a server refuses to serve a copy in doubt. With `others`, the reader gives up early on a
+            // connection, because it has another copy to ask.
             whole: !self.last_resort,
             others: self.may_hedge && self.rounds == 1 && !self.queue.is_empty(),
         }))
@@ -311,7 +317,9 @@ impl RangeRead {
         let failed_before = self.failed_layout;
         self.failed_layout = if self.may_recover { None } else { Some(self.layout) };
         let is_over = now >= self.until;
-        if !self.may_recover && (failed_before == Some(self.layout) || is_over && !self.moved) {
+        // When the time is up, one round suffices, unless a reply suggests that the chunk has moved.
+        let is_loss_confirmed = failed_before == Some(self.layout) || (is_over && !self.moved);
+        if !self.may_recover && is_loss_confirmed {
             return Err(Unreadable::NoWholeCopy.into());
         }
         if is_over {
@@ -451,11 +459,13 @@ impl RangeRead {
         self.missing = joined(still_missing);
     }
 
+    /// Copies `bytes` into the result. `at` is their offset in the chunk.
     fn put(&mut self, at: u64, bytes: &[u8]) {
         let from = (at - self.offset) as usize;
         self.bytes[from..from + bytes.len()].copy_from_slice(bytes);
     }
 
+    /// Takes the result. Whatever no reply has supplied reads as zeros.
     fn take(&mut self) -> Bytes {
         if let Some(single) = self.single.take() {
             return single;
@@ -476,11 +486,12 @@ fn fingerprint(source: &Source) -> u64 {
     source.servers.iter().enumerate().map(of_server).fold(0, u64::wrapping_add)
 }
 
+/// Merges the ascending ranges that adjoin each other.
 fn joined(ranges: Vec<(u64, u64)>) -> Vec<(u64, u64)> {
     let mut out: Vec<(u64, u64)> = Vec::new();
     for (from, to) in ranges {
         match out.last_mut() {
-            Some(last) if last.1 == from => last.1 = to,
+            Some((_, last_end)) if *last_end == from => *last_end = to,
             _ => out.push((from, to)),
         }
     }

@@ -1,5 +1,8 @@
 //! Reads a range of an erasure-coded chunk. Pure.
 //!
+//! With `k` data shards, block `n` of the chunk is block `n / k` of shard `n % k`. The blocks at the same position of
+//! all shards form a *row*.
+//!
 //! The data shards are read in parallel. If one is late, damaged or missing, other shards are asked for the same rows,
 //! and the missing data is decoded from the first replies, as many as there are data shards.
 
@@ -47,6 +50,7 @@ enum State {
     Failed,
 }
 
+/// One shard's server, and the state of the request to it.
 #[derive(Debug)]
 struct Holder {
     server: ServerId,
@@ -87,6 +91,7 @@ impl Holder {
         requested || self.has(range)
     }
 
+    /// Returns a range that it has received.
     fn cut(&self, range: Range) -> &[u8] {
         match &self.state {
             State::Received { from, bytes } => &bytes[(range.0 - from) as usize..(range.1 - from) as usize],
@@ -95,7 +100,7 @@ impl Holder {
     }
 }
 
-/// Maps a range of the chunk to the range in a zero-based data shard.
+/// Maps a range of the chunk to the range in a zero-based data shard, which is empty if the shard has none of it.
 fn shard_range(code: Code, shard: u64, (offset, end): Range) -> Range {
     let data = u64::from(code.data());
     let first = offset / BLOCK_SIZE;
@@ -145,6 +150,7 @@ impl StripeRead {
         if self.shards.iter().filter(wanted).all(|shard| shard.has(shard.wanted)) {
             return StripeStep::Done(self.join());
         }
+        // While all wanted data shards are healthy, each is asked for its own range only.
         if self.rows.is_none() {
             let is_healthy = |shard: &Holder| {
                 !shard.avoided
@@ -159,6 +165,7 @@ impl StripeRead {
             }
             self.rows = Some(self.all_rows());
         }
+        // Some data has to be decoded, which takes the same rows from any `needed` shards.
         let rows = self.rows.unwrap_or_default();
         let needed = usize::from(self.code.data());
         if self.shards.iter().filter(|shard| shard.has(rows)).count() >= needed {
@@ -252,6 +259,7 @@ impl StripeRead {
                     hedging.on_reply(shard.server, now.saturating_sub(since));
                 }
                 let end = offset + bytes.len() as u64;
+                // The reply must cover the requested range, as far as the shard reaches.
                 let is_all = end >= range.1.min(copy_length) && (offset <= range.0 || bytes.is_empty());
                 if !damaged.is_empty() || !is_all {
                     shard.state = State::Failed;
@@ -322,7 +330,7 @@ impl StripeRead {
     }
 
     fn join_into(&self, out: &mut [u8]) {
-        let inside = |at: u64| (at - self.offset) as usize;
+        let position_in_out = |at: u64| (at - self.offset) as usize;
         let data = u64::from(self.code.data());
         let mut at = self.offset;
         while at < self.end {
@@ -330,10 +338,10 @@ impl StripeRead {
             let end = ((block + 1) * BLOCK_SIZE).min(self.end);
             let from = block / data * BLOCK_SIZE + at % BLOCK_SIZE;
             let shard = &self.shards[(block % data) as usize];
-            out[inside(at)..inside(end)].copy_from_slice(shard.cut((from, from + end - at)));
+            out[position_in_out(at)..position_in_out(end)].copy_from_slice(shard.cut((from, from + end - at)));
             at = end;
         }
-        out[inside(self.end)..].fill(0);
+        out[position_in_out(self.end)..].fill(0);
     }
 }
 

@@ -60,7 +60,7 @@ impl Append {
         Self { rest_wait: Some(wait), ..self }
     }
 
-    /// Saves the request for the file's size. Since the program's call began, the file must have received attributes
+    /// Skips the request for the file's size. Since the program's call began, the file must have received attributes
     /// from the leader, or cached ones under a read lease.
     #[must_use]
     pub fn with_current_size(self) -> Self {
@@ -83,6 +83,7 @@ impl Append {
         Progress::Ready
     }
 
+    /// Appends to an inline file: flushes earlier writes, and then lets the masters choose the offset.
     fn next_small(&mut self, file: &mut File, now: Duration) -> Step<Appended> {
         if !file.is_clean() {
             let flush = self.before.get_or_insert_with(|| Flush::new(file, false, now));
@@ -113,7 +114,9 @@ impl Operation for Append {
 
     fn next(&mut self, file: &mut File, now: Duration) -> Step<Appended> {
         let length = self.data.len() as u64;
-        if let Some(offset) = self.request_number.take().and_then(|number| file.placed.remove(&number)) {
+        // If the previous step sent an inline append and the masters have placed it, the operation is complete.
+        let sent_request = self.request_number.take();
+        if let Some(offset) = sent_request.and_then(|number| file.placed.remove(&number)) {
             return Step::Done(Ok(Appended { offset, full: false }));
         }
         // Only a lease keeps the place for the rest of a record.

@@ -39,6 +39,7 @@ pub(crate) struct WriteBuffer {
     /// The offsets of whole pieces that chunkservers are copying.
     copies: BTreeSet<u64>,
     bytes: usize,
+    /// The number of the last write. Writes are numbered from 1, so that a flush can tell which ones precede it.
     writes: u64,
     /// Incremented when the buffer is cleared, so that pieces then in flight are ignored.
     epoch: u64,
@@ -205,8 +206,8 @@ impl WriteBuffer {
 
     /// Returns, in order, the chunks of extents that `which` allows and that are not being sent.
     pub(crate) fn waiting_chunks(&self, which: Take) -> Vec<ChunkIndex> {
-        let again = self.in_flight.iter().filter(|(at, extent)| which.allows_again(**at, extent));
-        let mut chunks: Vec<ChunkIndex> = again.filter_map(|(at, _)| ChunkIndex::of_offset(*at)).collect();
+        let to_resend = self.in_flight.iter().filter(|(at, extent)| which.allows_again(**at, extent));
+        let mut chunks: Vec<ChunkIndex> = to_resend.filter_map(|(at, _)| ChunkIndex::of_offset(*at)).collect();
         let is_waiting = |(at, extent): &(&u64, &Dirty)| {
             which.allows(**at, extent) && !self.is_in_flight(**at, extent.data.len())
         };
@@ -234,11 +235,11 @@ impl WriteBuffer {
         which: Take,
         usable: impl Fn(u64, usize, bool) -> bool,
     ) -> Option<Piece> {
-        let again = self
+        let to_resend = self
             .in_flight
             .range_mut(range.clone())
             .find(|(at, extent)| which.allows_again(**at, extent) && usable(**at, extent.data.len(), true));
-        if let Some((offset, extent)) = again {
+        if let Some((offset, extent)) = to_resend {
             extent.sending = true;
             return Some(Piece {
                 offset: *offset,
@@ -263,20 +264,20 @@ impl WriteBuffer {
         Some(Piece { offset: start, data, epoch: self.epoch, is_hole: false })
     }
 
-    /// Whether `is_such` holds for the offset and length of some extent of the chunk that `which` allows and that is
+    /// Whether `predicate` holds for the offset and length of some extent of the chunk that `which` allows and that is
     /// not being sent.
     pub(crate) fn any_waiting(
         &self,
         which: Take,
         index: ChunkIndex,
-        is_such: impl Fn(u64, usize) -> bool,
+        predicate: impl Fn(u64, usize) -> bool,
     ) -> bool {
-        let inside = index.start()..index.start() + mooseng_types::CHUNK_SIZE;
-        let mut again = self.in_flight.range(inside.clone());
-        again.any(|(at, extent)| which.allows_again(*at, extent) && is_such(*at, extent.data.len()))
-            || self.dirty.range(inside).any(|(at, extent)| {
+        let chunk = index.start()..index.start() + mooseng_types::CHUNK_SIZE;
+        let mut sent_before = self.in_flight.range(chunk.clone());
+        sent_before.any(|(at, extent)| which.allows_again(*at, extent) && predicate(*at, extent.data.len()))
+            || self.dirty.range(chunk).any(|(at, extent)| {
                 let length = extent.data.len();
-                which.allows(*at, extent) && !self.is_in_flight(*at, length) && is_such(*at, length)
+                which.allows(*at, extent) && !self.is_in_flight(*at, length) && predicate(*at, length)
             })
     }
 
@@ -321,18 +322,19 @@ impl WriteBuffer {
         self.discard_in_chunk(index, |is_appended| is_appended)
     }
 
-    /// `is_selected` learns whether an extent contains appended data.
+    /// Discards the extents of a chunk that are not being sent and that `is_selected` accepts. Its argument says
+    /// whether the extent contains appended data.
     fn discard_in_chunk(&mut self, index: ChunkIndex, is_selected: impl Fn(bool) -> bool) -> bool {
         let before = self.bytes;
-        let inside = |at: u64| ChunkIndex::of_offset(at) == Some(index);
+        let is_in_chunk = |at: u64| ChunkIndex::of_offset(at) == Some(index);
         let bytes = &mut self.bytes;
         self.dirty.retain(|at, extent| {
-            let keep = !inside(*at) || !is_selected(extent.appended);
+            let keep = !is_in_chunk(*at) || !is_selected(extent.appended);
             *bytes -= if keep { 0 } else { extent.data.len() };
             keep
         });
         self.in_flight.retain(|at, extent| {
-            let keep = !inside(*at) || extent.sending || !is_selected(extent.appended);
+            let keep = !is_in_chunk(*at) || extent.sending || !is_selected(extent.appended);
             *bytes -= if keep { 0 } else { extent.data.len() };
             keep
         });
@@ -399,6 +401,7 @@ impl WriteBuffer {
         found
     }
 
+    /// Whether the range overlaps an extent in flight, or lies in a piece that chunkservers are copying.
     fn is_in_flight(&self, start: u64, length: usize) -> bool {
         let end = start + length as u64;
         let from = start - start % PIECE_SIZE;
@@ -428,9 +431,9 @@ impl WriteBuffer {
             _ => (at, Growing::default()),
         };
         self.reserve(start, &mut data, slice.len());
-        let inside = (at - start) as usize;
-        let overlap = slice.len().min(data.len() - inside);
-        data[inside..inside + overlap].copy_from_slice(&slice[..overlap]);
+        let position = (at - start) as usize;
+        let overlap = slice.len().min(data.len() - position);
+        data[position..position + overlap].copy_from_slice(&slice[..overlap]);
         data.append(&slice[overlap..]);
         // Whatever an old extent has beyond the end of the write is kept.
         for (other, extent) in &extents {
@@ -447,7 +450,7 @@ impl WriteBuffer {
 
     /// Reserves a full piece for an extent expected to fill one, to avoid a copy at each doubling.
     fn reserve(&self, start: u64, data: &mut Growing, more: usize) {
-        let follows = || {
+        let follows_extent = || {
             let before = |at: &u64, length: usize| at + length as u64 == start;
             self.dirty.range(..start).next_back().is_some_and(|(at, e)| before(at, e.data.len()))
                 || self.in_flight.range(..start).next_back().is_some_and(|(at, e)| before(at, e.data.len()))
@@ -455,7 +458,7 @@ impl WriteBuffer {
         if data.has_capacity(more) || !start.is_multiple_of(PIECE_SIZE) {
             return;
         }
-        if data.len() + more >= GROWING || (data.is_empty() && follows()) {
+        if data.len() + more >= GROWING || (data.is_empty() && follows_extent()) {
             data.become_piece(self.pool.as_ref());
         }
     }

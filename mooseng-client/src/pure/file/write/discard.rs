@@ -14,7 +14,7 @@ use crate::{ClientError, Loss};
 pub(crate) fn all(file: &mut File) -> bool {
     file.wakeup = true;
     let had_buffered_data = file.buffer.clear();
-    let lost = had_buffered_data | file.leases.values().any(WriteLease::is_at_risk);
+    let lost = had_buffered_data || file.leases.values().any(WriteLease::is_at_risk);
     file.leases.clear();
     file.mtime = None;
     file.acked_end = 0;
@@ -28,9 +28,9 @@ pub(crate) fn all(file: &mut File) -> bool {
 /// Keeps lost data from extending the file at the next commit. Called after a lease was reset.
 pub(crate) fn drop_acked_length(file: &mut File) {
     let uncommitted = file.leases.values().filter(|lease| lease.is_uncommitted());
-    let supported = uncommitted.map(|lease| lease.acked_end).max().unwrap_or(0);
-    if supported < file.acked_end {
-        file.acked_end = supported;
+    let surviving_end = uncommitted.map(|lease| lease.acked_end).max().unwrap_or(0);
+    if surviving_end < file.acked_end {
+        file.acked_end = surviving_end;
         hide_dropped(file);
     }
 }
@@ -57,7 +57,10 @@ pub(crate) fn chain_failed(file: &mut File, key: LeaseKey, grant: &Grant, fault:
 
 /// Handles a chunk with no writable copy: its pending data and its acknowledged but non-durable data are lost.
 pub(crate) fn chunk_without_copies(file: &mut File, key: LeaseKey, cause: ChunkCause) {
-    let has_lost_acked_data = file.lease(key).is_some_and(WriteLease::reset);
+    let has_lost_acked_data = match file.lease(key) {
+        Some(lease) => lease.reset(),
+        None => false,
+    };
     if has_lost_acked_data {
         file.losses.note(Loss::Unwritable(cause));
         drop_acked_length(file);

@@ -107,12 +107,14 @@ impl File {
     }
 }
 
-/// Whether this refusal of accepted data follows from a later change of flags, permissions or location.
+/// Whether the masters refuse the data because the file's flags, permissions or location changed after this client had
+/// accepted it.
 pub(crate) fn is_withdrawn(file: &File, refusal: FsError) -> bool {
     refusal == FsError::NotPermitted
         || file.fence.is_confined && matches!(refusal, FsError::NotFound | FsError::AccessDenied)
 }
 
+/// Hands the buffered data out for `lost+found`, forgets the leases, and reports `loss` if any data was not durable.
 fn drop_uncommitted(file: &mut File, loss: Loss) {
     file.fence.rescue(file.buffer.overlay(0, file.buffer.end()));
     if discard::all(file) {
@@ -120,6 +122,7 @@ fn drop_uncommitted(file: &mut File, loss: Loss) {
     }
 }
 
+/// Whether another client has changed the content since the buffer became dirty.
 fn has_conflict(file: &File) -> bool {
     file.content.foreign_changes() != file.fence.base
 }

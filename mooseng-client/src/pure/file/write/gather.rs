@@ -7,6 +7,7 @@ use super::buffer::Take;
 use super::lease::WriteLease;
 use crate::pure::file::{File, WriteJob};
 
+/// Whether the chunk is written as ordinary full copies: it is neither a patch nor erasure-coded.
 fn is_replicated(lease: &WriteLease) -> bool {
     lease.patch.is_none() && lease.code().is_none()
 }
@@ -23,8 +24,10 @@ impl File {
 pub(crate) fn add_pieces(file: &mut File, job: &mut WriteJob, which: Take) {
     let start = job.lease.index.start();
     let may_gather = file.gathers && !job.piece.is_hole;
-    let lease = file.leases.get_mut(&job.lease.index).filter(|lease| may_gather && is_replicated(lease));
-    let Some(lease) = lease else { return };
+    let Some(lease) = file.leases.get_mut(&job.lease.index) else { return };
+    if !may_gather || !is_replicated(lease) {
+        return;
+    }
     let mut bytes = job.piece.data.len();
     while job.more.len() + 1 < EXTENTS_MAX && bytes < EXTENTS_BYTES_MAX {
         let last = job.more.last().unwrap_or(&job.piece);

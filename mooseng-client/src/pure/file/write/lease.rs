@@ -79,6 +79,7 @@ pub(crate) struct WriteLease {
     pub(crate) grant: Option<Arc<Grant>>,
     /// The steps that the copies still need before the first write.
     prepare: VecDeque<Prepare>,
+    /// The copies have completed those steps.
     prepared: bool,
     /// The length that the copies were truncated to, until a sync covers the truncation.
     cut: Option<u64>,
@@ -285,6 +286,7 @@ impl WriteLease {
     pub(crate) fn granted(&mut self, granted: Granted<Attributes>) -> GrantEffect {
         let Granted { mut grant, valid_length, inline, fresh, below, .. } = granted;
         let continues = self.is_continued_by(&grant);
+        // `below` is the base chunk, and is set if the granted chunk is a patch.
         self.patch = match (self.patch.take(), below) {
             (Some(mut patch), Some(below)) if continues => {
                 patch.resume(below);
@@ -308,7 +310,8 @@ impl WriteLease {
         // A grant at the old version fences nothing, so another request with `renew` follows. The first request does
         // not set `renew`: if a refused request had raised the version already, a second increment would leave a gap,
         // which looks like the lease of another client.
-        let lacks_fence = std::mem::take(&mut self.must_fence) && self.is_newest(grant.chunk.identity());
+        let lacks_fence = self.must_fence && self.is_newest(grant.chunk.identity());
+        self.must_fence = false;
         let lacks_space = self.shortage_remains(&grant);
         // An empty address marks a server whose shard is no longer written.
         for placement in &mut grant.servers {
@@ -372,6 +375,8 @@ impl WriteLease {
         }
     }
 
+    /// Makes the lease usable if no preparation step is left. A grant that may predate a lapse of the session is
+    /// requested again instead.
     fn become_ready(&mut self) {
         if self.prepare.is_empty() {
             self.prepared = true;
@@ -397,11 +402,14 @@ impl WriteLease {
     /// Records that the whole chain completed a preparation step.
     pub(crate) fn prepared(&mut self, grant: &Grant) {
         if self.is_newest(grant.chunk.identity()) && matches!(self.phase, Phase::Preparing { .. }) {
-            if matches!(self.prepare.pop_front(), Some(Prepare::Fill(_))) {
+            let step = self.prepare.pop_front();
+            // Writing the inline content to the copies is a change that needs a sync and a commit.
+            if matches!(step, Some(Prepare::Fill(_))) {
                 self.confirmed += 1;
             }
             self.adopted = Some(grant.chunk.version);
-            // Each new grant repeats the truncation, which succeeds on a full disk too.
+            // Each new grant repeats the truncation, which succeeds on a full disk too. Its success therefore does not
+            // end a run of failures for lack of space.
             if self.failures.cause != Some(ChunkCause::Full) {
                 self.succeeded();
             }
@@ -421,6 +429,7 @@ impl WriteLease {
         self.succeeded();
     }
 
+    /// Forgets the run of failures after a request has succeeded.
     fn succeeded(&mut self) {
         self.failures = FailureHistory::default();
         if !matches!(self.shortage, Shortage::Found | Shortage::Reported) {
@@ -454,6 +463,8 @@ impl WriteLease {
     /// content too. `durable` means that `fsync` syncs to disk; `release` marks the last commit.
     pub(crate) fn must_sync_first(&self, durable: bool, release: bool) -> bool {
         let removes_inline = self.fill.is_some() && self.is_unsynced();
+        // Only the synced ranges of a patch can be committed. The rest needs a sync now if this is the last commit, or
+        // if the commit would otherwise have nothing new.
         let of_patch = self.awaits_sync() && (release || self.synced <= self.committed);
         self.code().is_some()
             || of_patch

@@ -25,10 +25,10 @@ const KEPT_MAX: usize = 1 << 16;
 pub(crate) struct Losses {
     last: Option<ClientError>,
     count: u64,
-    /// The highest error count that a sync or close has reported.
-    carried: u64,
+    /// The highest error count that a sync or close of the file has reported.
+    reported_for_file: u64,
     /// The highest error count that a sync of the whole mount has reported.
-    reported: u64,
+    reported_for_mount: u64,
     /// The file lacks data, and no `fsync` has reported it; many programs ignore the result of `close`.
     is_damaged: bool,
     /// The error count at the last log message.
@@ -56,10 +56,10 @@ impl KeptLosses {
     /// Keeps a loss of an earlier process, which the caller logs and reports for the mount.
     pub(crate) fn inherit(&mut self, inode: InodeId, is_unreported: bool, is_damaged: bool) {
         let last = Some(Loss::Restarted.into());
-        let carried = u64::from(!is_unreported);
+        let reported_for_file = u64::from(!is_unreported);
         self.0.insert(
             inode,
-            Losses { last, count: 1, carried, reported: 1, is_damaged, logged: 1, logged_at: None },
+            Losses { last, count: 1, reported_for_file, reported_for_mount: 1, is_damaged, logged: 1, logged_at: None },
         );
     }
 
@@ -88,6 +88,7 @@ impl KeptLosses {
 
     /// As [`File::take_unreported_loss`], for all files.
     pub fn take_unreported(&mut self) -> Option<ClientError> {
+        // `last` visits every file, so the errors of all of them count as reported.
         self.0.values_mut().filter_map(Losses::take_unreported).last()
     }
 
@@ -142,7 +143,7 @@ impl Losses {
     fn risks(&self) -> Risks {
         Risks::UNREPORTED.when(self.are_unreported())
             | Risks::DAMAGED.when(self.is_damaged)
-            | Risks::SYNC.when(self.reported.max(self.carried) < self.count)
+            | Risks::SYNC.when(self.reported_for_mount.max(self.reported_for_file) < self.count)
     }
 
     pub(crate) fn note(&mut self, error: impl Into<ClientError>) {
@@ -160,15 +161,16 @@ impl Losses {
         self.is_damaged = false;
     }
 
+    /// Returns the last error for a sync of the whole mount, unless a sync or close has reported it already.
     pub(crate) fn take_unreported(&mut self) -> Option<ClientError> {
-        let known = self.reported.max(self.carried);
-        self.reported = self.count;
+        let known = self.reported_for_mount.max(self.reported_for_file);
+        self.reported_for_mount = self.count;
         if known < self.count { self.last.clone() } else { None }
     }
 
     /// Returns the initial cursor for a new open file.
     pub(crate) fn begin(&self) -> ErrorCursor {
-        ErrorCursor { write: self.count, sync: self.carried }
+        ErrorCursor { write: self.count, sync: self.reported_for_file }
     }
 
     /// Returns the last error if `cursor` has not seen it yet.
@@ -193,14 +195,14 @@ impl Losses {
             self.is_damaged = false;
         }
         if syscall != Syscall::Write {
-            self.carried = self.count;
+            self.reported_for_file = self.count;
         }
         self.last.clone().map_or(Ok(()), Err)
     }
 
     /// Whether an error has not been reported by any sync or close.
     pub(crate) fn are_unreported(&self) -> bool {
-        self.carried < self.count
+        self.reported_for_file < self.count
     }
 
     /// Returns the last error and the count since the last log message, if one is due.

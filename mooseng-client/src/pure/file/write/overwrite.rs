@@ -3,8 +3,8 @@
 //! A commit does three things for the data: it publishes the lease's version, it extends the file and its allocated
 //! blocks, and it raises the content version, which invalidates other clients' caches. An overwrite under a committed
 //! version needs only the last. One commit under a delegation does that for as long as the delegation lasts, because no
-//! other client can learn the new content version without recalling it. An append also needs an open tail, whose length
-//! the masters can recover from the copies.
+//! other client can learn the new content version without recalling it. An append also needs an *open tail*: the
+//! masters then know that the last chunk may be longer than committed, and can recover its length from the copies.
 //!
 //! The commit is only deferred. The lease counts as uncommitted, so every other flush and its release include it.
 
@@ -72,8 +72,8 @@ impl Overwrites {
         matches!(self.exposure, Hidden(_))
     }
 
-    /// Records that a commit of chunks is sent. No other commit is in flight. Returns its `last` lease and the
-    /// delegation, if it should open that tail.
+    /// Records that a commit of chunks is sent. No other commit is in flight. `last` is the lease of its last
+    /// chunk, if that may become an open tail. Returns that lease and the delegation if the commit should open it.
     pub(crate) fn committing(&mut self, last: Option<LeaseKey>) -> Option<(LeaseKey, DelegationId)> {
         let wants_tail = std::mem::take(&mut self.wants_tail);
         self.tail = None;
@@ -165,7 +165,7 @@ impl File {
         if self.is_clean() || !self.has_servers() || !self.options.durable {
             return false;
         }
-        let is_dense = self.content.attr().is_some_and(|attr| attr.allocated().is_none());
+        let has_no_holes = self.content.attr().is_some_and(|attr| attr.allocated().is_none());
         let state = &mut self.overwrites;
         let extends = self.size > size;
         let previous_size = std::mem::replace(&mut state.last_size, self.size).max(size);
@@ -173,9 +173,11 @@ impl File {
         let is_short = self.size.saturating_sub(previous_size) <= PIECE_SIZE;
         let previous_sync = state.last_sync.replace(now);
         let is_frequent = previous_sync.is_some_and(|last| now < last + SYNC_INTERVAL_MAX);
-        let earlier = if is_frequent { state.appends } else { 0 };
-        state.appends = if extends && is_dense && is_short { earlier.saturating_add(1) } else { 0 };
+        let earlier_appends = if is_frequent { state.appends } else { 0 };
+        state.appends = if extends && has_no_holes && is_short { earlier_appends.saturating_add(1) } else { 0 };
         state.wants_tail = state.appends >= APPENDS_MIN;
+        // A delegation pays off for frequent syncs of overwrites, or of appends to a log. It is requested if it is
+        // missing or about to expire, and the last request is not too recent.
         let wants = is_frequent
             && (!extends || state.wants_tail)
             && remaining < RENEW_BEFORE

@@ -104,7 +104,7 @@ impl LeaseRelease {
     }
 
     /// If copies may differ, commits the valid data and then renews the lease, so that it ends with a version that has
-    /// no commit.
+    /// no commit. The masters treat that as a failed write, and reconcile the copies.
     fn reconcile_copies(file: &mut File, key: LeaseKey, now: Duration) -> Progress {
         let Some(lease) = file.lease(key).filter(|lease| lease.copies != Copies::Identical) else {
             return Progress::Ready;
@@ -123,12 +123,12 @@ impl LeaseRelease {
 
     /// Whether a lease only remains to be committed and released.
     fn is_finished(&self, file: &mut File, key: LeaseKey) -> bool {
-        let waits = file.buffer.holds_of_chunk(key.index, self.mark);
+        let has_unacknowledged_data = file.buffer.holds_of_chunk(key.index, self.mark);
         let durable = file.options.durable;
         let finished = |lease: &WriteLease| {
             let idle = lease.requests_in_flight == 0 && lease.phase != Phase::Granting;
             let is_done = !(durable && lease.is_unsynced()) && lease.copies == Copies::Identical;
-            idle && !waits && lease.grant.is_some() && is_done
+            idle && !has_unacknowledged_data && lease.grant.is_some() && is_done
         };
         self.unknown || file.lease(key).is_some_and(|lease| finished(lease))
     }
@@ -168,15 +168,15 @@ impl LeaseRelease {
             } else if open.is_empty() {
                 return Progress::Ready;
             }
-            let mut moved = false;
+            let mut has_progressed = false;
             for key in open {
                 match self.finish(file, key, now) {
-                    Progress::Ready => moved = true,
+                    Progress::Ready => has_progressed = true,
                     Progress::Do(action) => return Progress::Do(action),
                     Progress::Wait(until) => wait = earliest(wait, until),
                 }
             }
-            if !moved {
+            if !has_progressed {
                 return Progress::Wait(wait);
             }
         }

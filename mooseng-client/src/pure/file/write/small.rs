@@ -52,7 +52,7 @@ impl<S> SmallContent<S> {
                 return stored;
             }
             (Self::Inline(job), SmallOutcome::Withdrawn) => file.withdraw_inline(job),
-            // A data loss is recorded for programs that open the file later.
+            // No caller waits for these results. The file itself records a data loss for programs that open it later.
             (Self::Inline(job), SmallOutcome::Saved(attr)) => {
                 drop(file.apply_event(Event::WroteInline(job, Ok(attr)), at));
             }
@@ -79,6 +79,8 @@ impl File {
     /// Whether a queued rename may replace another file with this one. The arguments are the queue's `is_queued` and
     /// `has_secured` for its content.
     pub fn may_replace_another(&self, is_queued: bool, is_secured: bool) -> bool {
+        // The queued content covers all of the file's data if it has yet to be taken from the file, or if nothing has
+        // been written since.
         let is_covered = is_secured && (is_queued || !self.has_untaken_data());
         self.damage().is_none() && (is_covered || self.is_durable())
     }

@@ -34,9 +34,8 @@ impl Truncate {
     /// Starts applying `change`, which includes a new length, to `file`.
     pub fn new(file: &mut File, change: SetAttr, now: Duration) -> Self {
         let size = change.size.unwrap_or(0);
-        let behind =
-            file.buffer.dirty_end().checked_sub(size).map(|length| file.buffer.overlay(size, length));
-        let cut_off = behind.unwrap_or_default();
+        let dirty_end = file.buffer.dirty_end();
+        let cut_off = if dirty_end >= size { file.buffer.overlay(size, dirty_end - size) } else { Vec::new() };
         let last_write = file.buffer.last_write();
         file.buffer.discard_from(size);
         file.cut_off.extend(cut_off.iter().cloned());

@@ -41,7 +41,7 @@ pub(super) enum Stage {
 #[derive(Debug)]
 pub(super) struct Content {
     pub(super) inode: InodeId,
-    /// Counts the contents.
+    /// The number of contents that were queued before it.
     pub(super) number: u64,
     /// The number of operations made before it.
     pub(super) after: u64,
@@ -50,6 +50,7 @@ pub(super) struct Content {
     /// Its size in a log entry, once it is ready.
     pub(super) logged_bytes: usize,
     pub(super) stage: Stage,
+    /// When its wait for a batch ends.
     pub(super) due: Duration,
     /// When it left [`Stage::Queued`].
     pub(super) taken: Duration,
@@ -119,18 +120,20 @@ impl Contents {
 
     /// Moves the queued contents on to be stored, except that of the file `kept`.
     pub(super) fn take_queued(&mut self, kept: Option<InodeId>, now: Duration) -> Vec<InodeId> {
-        let is_taken = |content: &&mut Content| content.stage == Stage::Queued && Some(content.inode) != kept;
-        let queued = self.all.iter_mut().filter(is_taken);
-        let take = |content: &mut Content| {
-            content.stage = Stage::Storing;
-            content.taken = now;
-            content.waited_from = now;
-            content.inode
-        };
-        queued.map(take).collect()
+        let mut taken = Vec::new();
+        for content in &mut self.all {
+            if content.stage == Stage::Queued && Some(content.inode) != kept {
+                content.stage = Stage::Storing;
+                content.taken = now;
+                content.waited_from = now;
+                taken.push(content.inode);
+            }
+        }
+        taken
     }
 
-    /// Restarts the wait for the contents after this one, if it has waited for chunkservers: they do reply.
+    /// Records that a content has advanced. If that took a reply from chunkservers, they are responsive, so the time
+    /// limit starts again for this content and all later ones.
     fn progressed(&mut self, inode: InodeId, now: Duration) {
         let Some(at) = self.all.iter().position(|content| content.inode == inode) else { return };
         if self.all[at].bytes > 0 && self.all[at].stage != Stage::Sending {

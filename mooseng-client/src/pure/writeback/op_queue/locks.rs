@@ -1,5 +1,8 @@
 //! What locks need from the queue of delegated operations: creates that take a lock delegation, and the fence after a
 //! revocation.
+//!
+//! A program whose lock was revoked may have made its queued operations under that lock, so they are *fenced*: they are
+//! not sent as they are.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -53,6 +56,7 @@ impl<T> OpQueue<T> {
 
     /// Fences all operations so far, because locks were revoked. A batch in flight first gets its reply.
     pub fn fence(&mut self, cache: &mut MetaCache, now: Duration) {
+        // The default program is unknown, so it may be the author of any operation.
         self.fence_programs(&[Program::default()].into(), cache, now);
     }
 
@@ -63,9 +67,9 @@ impl<T> OpQueue<T> {
         cache: &mut MetaCache,
         now: Duration,
     ) -> bool {
-        let is_hit = |standing: &&mut SendStatus| programs.iter().any(|program| standing.may_be_of(*program));
-        for standing in self.send_statuses.iter_mut().filter(is_hit) {
-            *standing = SendStatus::Fenced;
+        let is_hit = |status: &&mut SendStatus| programs.iter().any(|program| status.may_be_of(*program));
+        for status in self.send_statuses.iter_mut().filter(is_hit) {
+            *status = SendStatus::Fenced;
         }
         let has_any = self.send_statuses.contains(&SendStatus::Fenced);
         // A call in progress must not be queued behind the fence.
@@ -78,12 +82,12 @@ impl<T> OpQueue<T> {
     pub(crate) fn users(&self) -> impl Iterator<Item = Option<u32>> {
         self.send_statuses
             .iter()
-            .map(|standing| if let SendStatus::MadeBy(program) = standing { program.uid } else { None })
+            .map(|status| if let SendStatus::MadeBy(program) = status { program.uid } else { None })
     }
 
     /// Whether a queued operation may be this program's.
     pub(crate) fn has_ops_of(&self, program: Program) -> bool {
-        self.send_statuses.iter().any(|standing| standing.may_be_of(program))
+        self.send_statuses.iter().any(|status| status.may_be_of(program))
     }
 
     /// Drops the fenced operations; the next `fsync` of what they concerned fails. A new file goes to `lost+found`
@@ -98,7 +102,7 @@ impl<T> OpQueue<T> {
             cache.new_epoch();
         }
         let dropped =
-            self.send_statuses.iter().take_while(|standing| **standing == SendStatus::Dropped).count();
+            self.send_statuses.iter().take_while(|status| **status == SendStatus::Dropped).count();
         if dropped > 0 {
             self.end(dropped, now);
         }

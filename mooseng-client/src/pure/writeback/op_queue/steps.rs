@@ -136,17 +136,18 @@ impl<T> OpQueue<T> {
         }
         let sent = self.sent;
         let retry = if goal == Goal::Due { self.next_retry(now) } else { None };
-        // An earlier start would occupy a thread that the contents ahead of it may need.
-        let startable = |content: &&mut Content| {
-            content.stage == Stage::Refused && content.after <= sent
-                || retry.is_some_and(|(inode, at)| inode == content.inode && at <= now)
-        };
-        let start = |content: &mut Content| {
-            content.stage = Stage::Flushing;
-            content.retry_at = now + RETRY_INTERVAL;
-            content.inode
-        };
-        let fallen: Vec<InodeId> = self.contents.all.iter_mut().filter(startable).map(start).collect();
+        let mut fallen = Vec::new();
+        for content in &mut self.contents.all {
+            // A refused content starts only when the operations before it are sent. An earlier start would occupy a
+            // thread that the contents ahead of it may need.
+            let may_start = content.stage == Stage::Refused && content.after <= sent;
+            let is_retry_due = retry.is_some_and(|(inode, at)| inode == content.inode && at <= now);
+            if may_start || is_retry_due {
+                content.stage = Stage::Flushing;
+                content.retry_at = now + RETRY_INTERVAL;
+                fallen.push(content.inode);
+            }
+        }
         if !fallen.is_empty() {
             return Step::FallBack(fallen);
         }
@@ -161,6 +162,7 @@ impl<T> OpQueue<T> {
         {
             return Step::Send(batch);
         }
+        // Nothing can start, so wait for the earliest time at which that may change.
         let limits =
             self.contents.all.iter().filter_map(Content::awaited_until).chain(retry.map(|(_, at)| at));
         let slow_at = self.contents.at(Stage::Storing).map(|content| content.taken + PATIENCE);
@@ -247,6 +249,7 @@ impl<T> OpQueue<T> {
                 self.contents.at(Stage::Queued).filter(|content| Some(content.inode) != kept).peekable();
             (*queued.peek()?, queued.map(|content| content.due).min()?)
         };
+        // Whether one of the first `count` operations has to follow the first queued content.
         let blocks_ops = |count: u64| {
             let ops = (self.sent..count).zip(&self.waiting);
             ops.skip(first.after.saturating_sub(self.sent) as usize).any(|(_, op)| op.follows_contents())
@@ -275,6 +278,8 @@ impl<T> OpQueue<T> {
             Goal::Due => {
                 let ready = self.contents.at(Stage::Ready);
                 let due = ready.map(|content| content.due).chain(self.due()).min()?;
+                // The batch waits briefly for the contents that are being stored, unless a ready content is from an
+                // earlier round, or an acknowledgement or an urgent operation waits for the batch.
                 let storing = self.contents.at(Stage::Storing).map(|content| content.taken).min();
                 let is_first_round =
                     |taken: &Duration| self.contents.at(Stage::Ready).all(|ready| ready.taken >= *taken);

@@ -58,6 +58,8 @@ impl WriteLease {
             return self.shard_failed(code, server, fault.cause, now);
         }
         match fault.cause {
+            // The chunk already exists on its servers, so the leader is asked for space. For a new chunk, in the next
+            // arm, it is enough to exclude the full server.
             ChunkCause::Full if self.confirmed > 0 || self.adopted.is_some() || !self.fresh => {
                 if self.ask_for_space(server, now) {
                     return FaultOutcome::Again;
@@ -82,6 +84,7 @@ impl WriteLease {
                 self.params.renew |= fault.cause == ChunkCause::Fenced;
                 self.phase = Phase::Wanted;
             }
+            // All acknowledged data was synced, so the copy has lost none, and continues under a new version.
             ChunkCause::Interrupted if !self.is_unsynced() => {
                 self.params.renew = true;
                 self.phase = Phase::Wanted;
@@ -124,10 +127,12 @@ impl WriteLease {
         if interrupted.is_empty() || interrupted.contains(&server) {
             self.exclude(server);
         } else if others.len() > 1 {
+            // Several copies may still have the data, so the interrupted ones leave the chain first.
             for id in interrupted {
                 self.exclude(id);
             }
         } else {
+            // Only this server may still have the data, so the chain is retried unchanged.
             self.params.renew = true;
             self.phase = Phase::Wanted;
         }
@@ -159,6 +164,8 @@ impl WriteLease {
             _ => false,
         };
         let may_give_up_shard = self.given_up.len() < usize::from(code.parity());
+        // A server with a transient fault is retried until its grace period is over, and beyond that if no further
+        // shard can be spared.
         if is_transient
             && !(self.failures.grace_is_over(server, cause, now, self.timers) && may_give_up_shard)
         {
@@ -186,6 +193,7 @@ impl WriteLease {
         }
     }
 
+    /// Requests a new grant that names this server as failed.
     pub(crate) fn exclude(&mut self, server: ServerId) {
         if !self.params.failed.contains(&server) {
             self.params.failed.push(server);

@@ -88,7 +88,7 @@ pub(crate) fn step_ahead(file: &mut File, which: Take, now: Duration) -> Option<
     None
 }
 
-/// Whether a new chunk is written sequentially from its start, and the file has no inline content.
+/// Whether to ask for shards: the chunk is encodable, and enough unsent data begins at its start.
 fn may_encode(file: &File, index: ChunkIndex) -> bool {
     is_encodable(file, index) && file.buffer.begins_with(index.start()) >= file.options.parts_from
 }

@@ -161,6 +161,7 @@ fn batch_length(file: &File, indexes: &[ChunkIndex]) -> usize {
         }
         fitting += 1;
     }
+    // A chunk that exceeds the limit by itself is committed alone.
     fitting.max(1).min(indexes.len()).min(file.commit_width)
 }
 
@@ -188,6 +189,7 @@ pub(crate) fn end_encoded(file: &mut File, index: ChunkIndex, now: Duration) -> 
                 file.changing = true;
                 Progress::Do(Action::ReleaseLeases(ReleaseJob { leases, held: true }))
             }
+            // The lease has ended, so the caller is to step again at once.
             None => Progress::Wait(Some(now)),
         },
         other => other,

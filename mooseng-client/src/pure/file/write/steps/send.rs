@@ -26,6 +26,7 @@ pub(crate) fn next_step(file: &mut File, which: Take, if_releasing: IfReleasing,
     let mut poll_at = None;
     for index in file.buffer.waiting_chunks(which) {
         match acquire::next_step(file, index, if_releasing, now) {
+            // Some data can never be written under this lease, so the lease must end first.
             Progress::Ready if has_pending(file, which, index, Writable::Never) => {
                 return commit::end_encoded(file, index, now);
             }
