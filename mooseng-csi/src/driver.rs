@@ -1,4 +1,5 @@
-//! Serves the socket, and keeps the certificates and the shared mount up to date.
+//! Serves the socket, and keeps the certificates and the shared mount up to date. The *shared mount* is a node's one
+//! mount of the export, from which the volumes of its pods are bound.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt as _;
@@ -44,6 +45,7 @@ impl Driver {
     /// Starts to serve a Unix socket. The cluster need not be reachable.
     pub fn start(config: &Config, services: Services, socket: &Path) -> Result<Self> {
         secret::create_state(config)?;
+        // Only checks the Secret's list of masters, so that a bad one fails the start.
         secret::masters(config)?;
         let config = Arc::new(Config { state: config.state.canonicalize()?, ..config.clone() });
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -55,8 +57,8 @@ impl Driver {
             .block_on(async { listen(socket) })
             .with_context(|| format!("listen on {}", socket.display()))?;
         let mut driver = Self { runtime, tasks: JoinSet::new(), connection: None };
-        // On a node, the working copy belongs to the shared mount, which may be running. It must then keep its export,
-        // and a node service alone starts even if the certificate cannot be adopted.
+        // On a node, the certificate's working copy belongs to the shared mount, which may be running, so a new one
+        // must be for the same export. A node service alone starts even if the certificate cannot be adopted.
         let scope = if services == Services::Controller { Scope::Any } else { Scope::Same };
         if let Err(error) = Certificate::Client.adopt(&config, scope) {
             ensure!(services == Services::Node, error);
@@ -79,13 +81,16 @@ impl Driver {
     /// Stops at once. The callers repeat the calls that were in progress.
     pub fn stop(self) {
         self.runtime.shutdown_background();
-        self.connection.inspect(|connection| connection.close());
+        if let Some(connection) = self.connection {
+            connection.close();
+        }
     }
 
     fn start_controller(&mut self, config: &Arc<Config>) -> Result<Controller> {
         Certificate::Admin.adopt(config, Scope::Any)?;
         self.follow_secret(config, Certificate::Admin);
-        let connection = Arc::clone(self.connection.insert(Arc::new(Connection::new(Arc::clone(config)))));
+        let connection = Arc::new(Connection::new(Arc::clone(config)));
+        self.connection = Some(Arc::clone(&connection));
         let renewed = Arc::clone(&connection);
         self.repeat(move || renewed.renew());
         let reporter = Arc::clone(&connection);

@@ -66,6 +66,7 @@ impl Id {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (label, tag) = text.split_once('.')?;
         let id = Self { label: Label::parse(label)?, tag: u64::from_str_radix(tag, 16).ok()? };
+        // Only the canonical spelling is accepted, so that an object has a single id.
         (id.to_string() == text).then_some(id)
     }
 
@@ -93,7 +94,8 @@ pub(crate) struct SnapshotId {
 }
 
 impl SnapshotId {
-    /// Returns the tag of a new snapshot. It begins with the cell, because a snapshot stays there after a promotion.
+    /// Returns the tag of a new snapshot. It begins with the cell, because the snapshot must be found in that cell even
+    /// after a mirror has been promoted to be the primary.
     pub(crate) fn tag(cell: CellId, random: u64) -> u64 {
         u64::from(cell.raw()) << RANDOM_BITS | random >> (u64::BITS - RANDOM_BITS)
     }

@@ -76,10 +76,10 @@ impl Restrictions {
 }
 
 pub(crate) fn require_some(capabilities: &[wire::VolumeCapability]) -> Result<(), Status> {
-    capabilities
-        .first()
-        .map(drop)
-        .ok_or_else(|| Status::invalid_argument("the volume's capabilities are missing"))
+    if capabilities.is_empty() {
+        return Err(Status::invalid_argument("the volume's capabilities are missing"));
+    }
+    Ok(())
 }
 
 pub(crate) fn check_all(capabilities: &[wire::VolumeCapability]) -> Result<(), Status> {
@@ -102,6 +102,7 @@ pub(crate) fn class(mut parameters: BTreeMap<String, String>) -> Result<Option<S
 pub(crate) fn refuse_unknown(parameters: &BTreeMap<String, String>, hint: &str) -> Result<(), Status> {
     match parameters.keys().find(|key| !key.starts_with(RESERVED)) {
         Some(key) => {
+            // The message shows only the start of a long key.
             let key: String = key.chars().take(64).collect();
             Err(Status::invalid_argument(format!("the parameter {key:?} is unknown: {hint}")))
         }

@@ -109,14 +109,17 @@ impl Certificate {
             path.display()
         );
         let export = |identity: &Identity| (identity.subject.cluster, identity.subject.export);
+        // An unreadable working copy counts as missing, and is replaced.
         let old = load(&copy).ok().map(|(_, old)| old);
-        if [Some(&new), old.as_ref()].into_iter().flatten().all(|identity| identity.is_expired(tls::now())) {
+        if new.is_expired(tls::now()) && old.as_ref().is_none_or(|old| old.is_expired(tls::now())) {
             bail!("{} has expired: {REMEDY}", path.display());
         }
         match old {
             Some(old) if scope == Scope::Same && export(&old) != export(&new) => {
                 bail!("the Secret is for another export now: restart the controller and the mount pods")
             }
+            // The working copy stays if the Secret's certificate has expired, or if the copy is that certificate or a
+            // renewal of it.
             Some(_) if new.is_expired(tls::now()) => Ok(()),
             Some(old) if old.node == new.node && old.issued >= new.issued => Ok(()),
             _ => Ok(file.store(&copy)?),

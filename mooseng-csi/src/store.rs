@@ -63,7 +63,9 @@ impl Connection {
     /// Renews the certificates that are due. The session's own thread renews the client's.
     pub(crate) fn renew(&self) -> anyhow::Result<()> {
         self.masters()?.in_background().call_leader(&pb::ListCellsRequest { current: false })?;
-        Ok(self.file_system().map(drop)?)
+        // This opens the session, and so starts that thread, if no call has done so yet.
+        self.file_system()?;
+        Ok(())
     }
 
     /// Sets whether `mooseng health` warns about the Secret. Without a session, the caller's next report counts.
@@ -78,6 +80,7 @@ impl Connection {
     /// Ends the session, so that its leases do not delay the next controller.
     pub(crate) fn close(&self) {
         if let Some(fs) = self.fs.try_lock().and_then(|mut guard| guard.take()) {
+            // A failure is ignored: the process is ending, and the session then expires by itself.
             fs.with_timeout(Duration::from_secs(2)).close().ok();
         }
     }

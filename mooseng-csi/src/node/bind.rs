@@ -1,7 +1,7 @@
 //! Makes and removes the bind mounts of pods.
 //!
-//! A bind mount gets its restrictions while it is detached. It thus appears complete or not at all, also in the mount
-//! namespaces to which it propagates, and which a later change of its flags would not reach.
+//! A bind mount gets its restrictions while it is detached. A later change of its flags would not reach the mount
+//! namespaces to which it has propagated, whereas this way it appears everywhere complete or not at all.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -89,7 +89,7 @@ pub(super) fn publish(shared: &Path, path: &str, target: &Path, wanted: Restrict
     };
     match Mounted::ours(target)? {
         None => {}
-        // It is left from a shared mount that has ended.
+        // The target is a bind mount of an earlier shared mount, which has ended.
         Some(old) if old.entry.device != shared.entry.device && mooseng_client::is_dead_mount(target) => {
             let detached = rustix::mount::unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
             detached.map_err(io::Error::from).during(format_args!("detach the dead mount at {target:?}"))?;

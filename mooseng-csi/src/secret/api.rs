@@ -95,8 +95,8 @@ fn send(server: &Server, authorities: &Path, request: &str) -> Result<String> {
 
 fn client_config(authorities: &Path) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    for read_authority in &read_authorities(authorities)? {
-        roots.add(CertificateDer::from(&read_authority[..]))?;
+    for authority in &read_authorities(authorities)? {
+        roots.add(CertificateDer::from(&authority[..]))?;
     }
     #[expect(deprecated, reason = "it lacks post-quantum key exchange, like the cluster's own connections")]
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));

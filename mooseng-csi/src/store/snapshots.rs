@@ -25,6 +25,7 @@ impl Store {
     pub(crate) fn create_snapshot(&self, label: Label, volume: Id) -> Result<TakenSnapshot, Status> {
         let own = Id { label, tag: SnapshotId::tag(self.masters.cell(), SystemEntropy.next_u64()) };
         let id = SnapshotId { own: self.reserve(Kind::Snapshot, own, &format!("source={volume}"))?, volume };
+        // An earlier attempt has reserved the name while another cell was the primary.
         if id.cell() != self.masters.cell() {
             return self.recall_from_former_primary(id).map_err(again);
         }
@@ -32,7 +33,8 @@ impl Store {
             Some(_) => None,
             None => self.take(&id).err(),
         };
-        // A snapshot without `data` was taken after the deletion of its volume had begun.
+        // The outcome follows from whether the masters list the snapshot, whether its `data` is visible, and any error
+        // from taking it. A snapshot without `data` was taken after the deletion of its volume had begun.
         match (status(&self.masters, &id).map_err(again)?, self.find(&id.data()).map_err(again)?, refusal) {
             (Some(status), Some(data), _) => {
                 let bytes = self.used_bytes(data).map_err(again)?;
@@ -51,7 +53,9 @@ impl Store {
     }
 
     pub(crate) fn delete_snapshot(&self, id: &SnapshotId) -> Result<(), Status> {
-        self.masters_of(id)?.map_or(Ok(()), |masters| remove(&masters, id))?;
+        if let Some(masters) = self.masters_of(id)? {
+            remove(&masters, id)?;
+        }
         unless(&[ErrorKind::NotFound], self.fs.remove_file(id.mark())).during(format_args!("unmark {id}"))?;
         self.remove_if_unused(&id.volume)?;
         self.release(Kind::Snapshot, &id.own)
@@ -59,7 +63,8 @@ impl Store {
 
     /// Answers a call that is repeated after a promotion. The snapshot's files, and so its size, are out of reach.
     fn recall_from_former_primary(&self, id: SnapshotId) -> Result<TakenSnapshot, Status> {
-        if let Some(found) = self.masters_of(&id)?.map(|masters| status(&masters, &id)).transpose()?.flatten()
+        if let Some(masters) = self.masters_of(&id)?
+            && let Some(found) = status(&masters, &id)?
         {
             return Ok(TakenSnapshot { id, created: TimeNs::from_raw(found.created_ns), bytes: 0 });
         }
@@ -84,6 +89,7 @@ impl Store {
     }
 
     fn take(&self, id: &SnapshotId) -> Result<(), Status> {
+        // This fails if the volume has been deleted.
         self.directory(&id.volume.entry(DATA))?;
         tracing::info!(snapshot = %id, "taking a snapshot");
         unless(&[ErrorKind::AlreadyExists], self.fs.symlink(id.to_string(), id.mark()))

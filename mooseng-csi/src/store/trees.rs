@@ -71,7 +71,8 @@ impl Store {
         }
     }
 
-    /// Removes the temporary snapshots of clones that can no longer start. One that a job reads stays.
+    /// Removes the temporary snapshots of clones that can no longer start. The masters refuse to remove one that a job
+    /// reads, so errors are ignored.
     fn release_for_clones(&self, path: &str) -> Result<(), Status> {
         let Some(directory) = self.find(path)? else { return Ok(()) };
         let all = snapshots::list(&self.masters, directory)?;
