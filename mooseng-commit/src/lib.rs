@@ -27,11 +27,16 @@ pub fn hash(_: TokenStream) -> TokenStream {
 /// Returns the commit that `cargo package` has recorded, or else that of the checkout.
 fn commit(package: &Path) -> Option<String> {
     match std::fs::read_to_string(package.join(".cargo_vcs_info.json")) {
-        Ok(json) => abbreviate(json.split_once("\"sha1\"")?.1.split('"').nth(1)?),
+        Ok(json) => {
+            // The file contains `"sha1": "HASH"`.
+            let (_, after_key) = json.split_once("\"sha1\"")?;
+            abbreviate(after_key.split('"').nth(1)?)
+        }
         Err(_) => abbreviate(&git(package, &["rev-parse", "HEAD"])?),
     }
 }
 
+/// Returns the first digits of a hash; `None` for other text, such as `ARCHIVED` outside an archive.
 fn abbreviate(hash: &str) -> Option<String> {
     hash.get(..DIGITS).filter(|start| start.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_owned)
 }

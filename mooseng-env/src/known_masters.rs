@@ -74,6 +74,7 @@ pub fn extend(masters: &mut Vec<String>, mut remembered: Vec<String>) -> bool {
     has_grown
 }
 
+/// Returns the lines that are addresses to which one can connect, sorted and without duplicates.
 fn usable<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<String> {
     let is_usable = |line: &&str| {
         Address::parse(line, 0).is_ok_and(|address| address.port() > 0 && !address.is_wildcard())

@@ -83,6 +83,7 @@ pub trait Source: Send + Sync {
 pub struct Endpoint {
     shared: Arc<Shared>,
     server: Option<HttpServer>,
+    /// Takes the place of `server` if the machine lacked the address at the start. It is kept only to be dropped.
     _late: Option<LateServer>,
 }
 
@@ -129,11 +130,11 @@ impl Endpoint {
             .route("/readyz", get(readyz))
             .fallback(async || (StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz\n"))
             .with_state(Arc::clone(&shared));
-        let Err(error) = config::check_local("metrics_listen", listen) else {
-            return Self { shared, server: serve(listen, router), _late: None };
-        };
-        tracing::warn!(%error, "the metrics endpoint waits for its address");
-        Self { shared, server: None, _late: Some(LateServer::start(listen.to_owned(), router)) }
+        if let Err(error) = config::check_local("metrics_listen", listen) {
+            tracing::warn!(%error, "the metrics endpoint waits for its address");
+            return Self { shared, server: None, _late: Some(LateServer::start(listen.to_owned(), router)) };
+        }
+        Self { shared, server: serve(listen, router), _late: None }
     }
 
     /// Changes the daemon's name, for one that finds it only in its data.
@@ -178,6 +179,7 @@ async fn in_turn<T: Send + 'static>(
 ) -> Option<T> {
     let turn = turns.acquire_owned().await.ok()?;
     let work = move || {
+        // The permit moves into the task, so it lasts until the work ends, even if the request is cancelled.
         let _turn = turn;
         work()
     };

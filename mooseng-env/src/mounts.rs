@@ -44,8 +44,8 @@ impl Mounts {
         self.mounted.iter().filter(|point| path.starts_with(point)).max().cloned().unwrap_or_default()
     }
 
-    /// Returns the mount point at or above `path` that lacks the file system which `fstab` names, or which was there
-    /// `before`.
+    /// Returns a mount point at or above `path` that should have a file system, but has none. It should have one if
+    /// `fstab` names it, or if it is `before`, the mount point that the caller has seen earlier.
     #[must_use]
     pub fn missing(&self, path: &Path, before: Option<&Path>) -> Option<PathBuf> {
         let current = self.point_of(path);

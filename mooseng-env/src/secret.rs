@@ -78,7 +78,8 @@ impl Secret {
     pub fn would_overwrite(&self, path: &Path) -> io::Result<bool> {
         match std::fs::metadata(path) {
             Ok(found) if found.is_file() && found.len() > 0 => {
-                Ok(!Self::read(path, "").is_ok_and(|other| other.bytes() == self.bytes()))
+                let has_this_secret = Self::read(path, "").is_ok_and(|other| other.bytes() == self.bytes());
+                Ok(!has_this_secret)
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(false),

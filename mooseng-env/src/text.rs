@@ -29,7 +29,8 @@ pub fn read(path: &Path, limit_bytes: u64) -> io::Result<String> {
 pub fn encode_like(old: &[u8], text: &str) -> Vec<u8> {
     let (encoding, mark_length) = detect(old);
     let (mark, old) = old.split_at(mark_length);
-    let end = if encoding.decode_without_bom_handling(old).0.contains("\r\n") { "\r\n" } else { "\n" };
+    let (old_text, _) = encoding.decode_without_bom_handling(old);
+    let end = if old_text.contains("\r\n") { "\r\n" } else { "\n" };
     if encoding != UTF_8 {
         let unit = if encoding == UTF_16LE { u16::to_le_bytes } else { u16::to_be_bytes };
         return mark.iter().copied().chain(text.replace('\n', end).encode_utf16().flat_map(unit)).collect();
@@ -85,14 +86,15 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 /// Whether the start of a line has a `#` outside of quotes.
 fn opens_comment(start: &str) -> bool {
     let mut quote = None;
-    start.chars().any(|c| {
+    for c in start.chars() {
         match quote {
+            None if c == '#' => return true,
             None if c == '"' || c == '\'' => quote = Some(c),
             Some(open) if c == open => quote = None,
             _ => {}
         }
-        quote.is_none() && c == '#'
-    })
+    }
+    false
 }
 
 #[cfg(test)]

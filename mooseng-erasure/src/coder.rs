@@ -106,6 +106,7 @@ impl ErasureCoder {
         check_count(data.len(), self.k)?;
         check_count(parity.len(), self.m)?;
         common_length(data.iter().map(|shard| shard.len()).chain(parity.iter().map(|shard| shard.len())))?;
+        // The process-wide totals count computed bytes of data shards, here none, and of parity shards.
         totals::count(0, parity.iter().map(|shard| shard.len()).sum());
         self.parity.compute(self.kernel, data, parity, OutputMode::Overwrite);
         Ok(())
@@ -175,6 +176,7 @@ impl ErasureCoder {
     fn bits(&self, indexes: impl Iterator<Item = usize>) -> Result<u64, CodingError> {
         let mut bits = 0;
         for index in indexes {
+            // `% 64` only keeps the shift from overflowing; such an index is rejected next.
             let bit = 1_u64 << (index % 64);
             if index >= self.k + self.m || bits & bit != 0 {
                 return Err(CodingError::Index { index });

@@ -121,6 +121,7 @@ impl Recipe {
     ) {
         let Some(length) = outputs.first().map(|output| output.len()) else { return };
         assert!(inputs.len() == self.inputs && inputs.len() <= DATA_MAX, "a slice for each input");
+        // A single group needs one pass, so it takes the whole length at once. `step_by` does not accept 0.
         let stretch = if self.groups.len() > 1 { STRETCH } else { length.max(1) };
         for from in (0..length).step_by(stretch) {
             let to = length.min(from + stretch);
@@ -142,10 +143,12 @@ impl Recipe {
     }
 }
 
+/// Transposes the rows of a group: returns, for each input, its factor in each output.
 fn factors<const ROWS: usize>(rows: &[&[u8]], inputs: usize) -> Vec<[Factor; ROWS]> {
     (0..inputs).map(|input| std::array::from_fn(|row| Factor::new(rows[row][input]))).collect()
 }
 
+/// Takes the next `ROWS` outputs.
 fn take<'a, const ROWS: usize>(outputs: &mut impl Iterator<Item = &'a mut [u8]>) -> [&'a mut [u8]; ROWS] {
     std::array::from_fn(|_| outputs.next().unwrap_or_default())
 }
@@ -163,6 +166,7 @@ fn pass<const ROWS: usize>(
         *blocks = input.as_chunks::<BLOCK>().0;
     }
     let blocks = &blocks[..inputs.len()];
+    // The number of blocks that the vector kernel computes. The scalar loop at the end starts after them.
     let kernel_blocks = match kernel {
         Kernel::Scalar => 0,
         _ => blocks.first().map_or(0, |blocks| blocks.len()),

@@ -1,6 +1,9 @@
 //! Sketches: short linear digests of shards. The code is also linear, so the sketches of a stripe satisfy the same
 //! parity equations as its shards. Shards on different servers can thus be verified without transferring them.
 //!
+//! A shard is cut into rows of 4 KiB, which are summed with a pseudo-random factor each. Each byte of the sketch is
+//! then a sum of that sum's bytes, again with pseudo-random factors.
+//!
 //! Servers of different releases compare sketches, so the algorithm must never change. Golden values pin it.
 
 use std::sync::LazyLock;
@@ -96,6 +99,7 @@ pub fn compare(k: usize, m: usize, sketches: &[Sketch]) -> Result<Agreement, Cod
     Ok(match mismatched[..] {
         [] => Agreement::All,
         _ if m < 2 => Agreement::None,
+        // A wrong data shard would show in every syndrome, so a single mismatch is the parity shard's own fault.
         [row] => Agreement::AllBut(k + row),
         // Parity shard 0 is the plain sum, so its syndrome equals the error of a wrong data shard.
         _ => {

@@ -70,6 +70,7 @@ pub fn warn_if_unreachable(listen: &str, advertised: &str) {
 pub fn check_local(key: &'static str, address: &str) -> Result<(), ConfigError> {
     let mut socket = listen_address(address)
         .map_err(|error| ConfigError::value(key, format!("{address}: {error}: correct the host name")))?;
+    // Binding any free port shows whether the machine has the IP address.
     socket.set_port(0);
     match UdpSocket::bind(socket) {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
@@ -95,6 +96,7 @@ pub fn check_directory(key: &'static str, path: &Path) -> Result<(), ConfigError
     if path.as_os_str().is_empty() {
         return Err(ConfigError::value(key, "give a directory"));
     }
+    // The path itself or its nearest existing ancestor must be a directory.
     match path.ancestors().find_map(|path| Some((path, path.metadata().ok()?))) {
         Some((file, found)) if !found.is_dir() => {
             Err(ConfigError::value(key, format!("{} is not a directory", file.display())))

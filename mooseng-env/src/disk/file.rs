@@ -74,6 +74,7 @@ impl Disk for FsDisk {
         // same in all containers of a host.
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let boot = u128::from_str_radix(&boot.trim().replace('-', ""), 16).ok()?;
+        // The id is both halves of the boot id and the device number, combined by XOR.
         Some((boot >> 64) as u64 ^ boot as u64 ^ self.device(path).ok()?)
     }
 
@@ -125,7 +126,7 @@ impl FsFile {
 
     /// Runs `transfer` with direct I/O. Returns `false` if that is unsupported; the transfer is then missing or
     /// partial.
-    fn directly(&self, transfer: impl FnOnce(&File) -> io::Result<()>) -> io::Result<bool> {
+    fn try_direct(&self, transfer: impl FnOnce(&File) -> io::Result<()>) -> io::Result<bool> {
         let Some(direct) = self.direct() else { return Ok(false) };
         match transfer(direct) {
             // The file system accepts the flag but rejects the transfer.
@@ -177,7 +178,7 @@ impl DiskFile for FsFile {
 
     fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let (bulk, rest) = bytes.split_at(aligned_length(bytes, offset));
-        if bulk.is_empty() || !self.directly(|direct| FileExt::write_all_at(direct, bulk, offset))? {
+        if bulk.is_empty() || !self.try_direct(|direct| FileExt::write_all_at(direct, bulk, offset))? {
             return self.write_all_at(bytes, offset);
         }
         self.write_all_at(rest, offset + bulk.len() as u64)
@@ -185,7 +186,7 @@ impl DiskFile for FsFile {
 
     fn read_bulk_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
         let (bulk, rest) = into.split_at_mut(aligned_length(into, offset));
-        if !bulk.is_empty() && !self.directly(|direct| FileExt::read_exact_at(direct, bulk, offset))? {
+        if !bulk.is_empty() && !self.try_direct(|direct| FileExt::read_exact_at(direct, bulk, offset))? {
             return self.read_exact_at(into, offset);
         }
         let tail_offset = offset + bulk.len() as u64;

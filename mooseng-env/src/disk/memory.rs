@@ -36,7 +36,7 @@ struct State {
     power_cuts: u64,
     syncs: u64,
     /// The number of changes until the process is killed: negative once it is dead, and `i64::MAX` for never.
-    left: i64,
+    changes_left: i64,
     /// Whether a write-back failure is unreported.
     failed_writebacks: bool,
 }
@@ -64,7 +64,7 @@ impl MemoryDisk {
             failing_syncs: false,
             power_cuts: 0,
             syncs: 0,
-            left: i64::MAX,
+            changes_left: i64::MAX,
             failed_writebacks: false,
         };
         Self { state: Arc::new(Mutex::new(state)) }
@@ -96,20 +96,20 @@ impl MemoryDisk {
     /// Kills the process after this many more changes: the next write stores half its pages, and later ones nothing.
     /// `i64::MAX` starts a new process.
     pub fn kill_after(&self, changes: i64) {
-        self.state.lock().left = changes;
+        self.state.lock().changes_left = changes;
     }
 
     /// Counts a change and returns how many are left: -1 for the one in which the process dies, and less after that.
     fn spend(&self) -> i64 {
         let mut state = self.state.lock();
-        if state.left < i64::MAX {
-            state.left -= 1;
+        if state.changes_left < i64::MAX {
+            state.changes_left -= 1;
         }
-        state.left
+        state.changes_left
     }
 
     /// Counts a change, and fails if the process dies in it or is dead already.
-    fn pass(&self) -> io::Result<()> {
+    fn survive_change(&self) -> io::Result<()> {
         if self.spend() < 0 { Err(io::Error::other("the process is dead")) } else { Ok(()) }
     }
 
@@ -147,14 +147,15 @@ impl MemoryDisk {
 }
 
 impl Content {
+    /// Reverts to the durable content, except for the length and the sectors that `survives` lets through.
     fn lose_unsynced(&mut self, survives: &mut impl FnMut() -> bool) {
-        let mut left = self.durable.clone();
-        if self.now.len() != left.len() && survives() {
-            left.resize(self.now.len());
+        let mut surviving = self.durable.clone();
+        if self.now.len() != surviving.len() && survives() {
+            surviving.resize(self.now.len());
         }
-        left.take_sectors(&self.now, SECTOR, survives);
-        self.now.clone_from(&left);
-        self.durable = left;
+        surviving.take_sectors(&self.now, SECTOR, survives);
+        self.now.clone_from(&surviving);
+        self.durable = surviving;
     }
 }
 
@@ -166,7 +167,7 @@ impl State {
 }
 
 /// The names in a directory.
-fn inside<'a>(
+fn names_in<'a>(
     names: &'a BTreeMap<PathBuf, FileId>,
     directory: &'a Path,
 ) -> impl Iterator<Item = (&'a PathBuf, &'a FileId)> {
@@ -183,7 +184,7 @@ fn not_found() -> io::Error {
 impl Disk for MemoryDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         if mode == OpenMode::CreateNew {
-            self.pass()?;
+            self.survive_change()?;
         }
         let mut state = self.state.lock();
         let found = state.names.get(path).copied();
@@ -213,14 +214,14 @@ impl Disk for MemoryDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.survive_change()?;
         let mut state = self.state.lock();
         state.syncs += 1;
         if state.failing_syncs {
             return Err(io::Error::other("injected sync failure"));
         }
-        let removed: Vec<_> = inside(&state.durable_names, path).map(|(entry, _)| entry.clone()).collect();
-        let now: Vec<_> = inside(&state.names, path).map(|(entry, id)| (entry.clone(), *id)).collect();
+        let removed: Vec<_> = names_in(&state.durable_names, path).map(|(entry, _)| entry.clone()).collect();
+        let now: Vec<_> = names_in(&state.names, path).map(|(entry, id)| (entry.clone(), *id)).collect();
         for entry in &removed {
             state.durable_names.remove(entry);
         }
@@ -229,12 +230,12 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.survive_change()?;
         self.state.lock().names.remove(path).map(drop).ok_or_else(not_found)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.survive_change()?;
         let mut state = self.state.lock();
         let id = state.names.remove(from).ok_or_else(not_found)?;
         state.names.insert(to.to_owned(), id);
@@ -252,7 +253,7 @@ impl Disk for MemoryDisk {
             .take_while(|entry| entry.starts_with(path));
         let directories = below.filter(|entry| entry.parent() == Some(path));
         let mut entries: Vec<_> =
-            inside(&state.names, path).map(|(entry, _)| entry).chain(directories).cloned().collect();
+            names_in(&state.names, path).map(|(entry, _)| entry).chain(directories).cloned().collect();
         entries.sort();
         Ok(entries)
     }
@@ -274,7 +275,7 @@ impl Disk for MemoryDisk {
     }
 
     fn sync_all(&self, _path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.survive_change()?;
         let mut state = self.state.lock();
         state.syncs += 1;
         if state.failing_syncs || std::mem::take(&mut state.failed_writebacks) {
@@ -339,7 +340,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.survive_change()?;
         let mut state = self.disk.state.lock();
         state.syncs += 1;
         if state.failing_syncs {
@@ -350,7 +351,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.survive_change()?;
         let length_now = index(length)?;
         self.reserve(length)?;
         self.with(|content| content.now.resize(length_now))
