@@ -231,13 +231,13 @@ impl<S> CachedStore<S> {
         let cached = &self.cache.table(prefix).rows;
         let mut listed: Vec<(Box<[u8]>, Option<Row>)> = Vec::new();
         let mut scanned = 0_usize;
-        let mut is_new = false;
+        let mut is_uncached = false;
         scan(&mut |key, value| {
             if scanned.is_multiple_of(PROBE_EVERY) {
-                is_new = !cached.contains_key(&self.wanted(key));
+                is_uncached = !cached.contains_key(&self.wanted(key));
             }
             scanned += 1;
-            if is_new && listed.len() < PREFETCHED_MAX {
+            if is_uncached && listed.len() < PREFETCHED_MAX {
                 listed.push((key.into(), Some(Row::decoded(key, value))));
             }
             visit(key, value)
@@ -273,6 +273,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: Visit<'_>) {
+        // `queues.scan` performs the scan if the prefix is that of a queue, and returns whether it did.
         if !self.queues.scan(&self.store, prefix, from, visit) {
             self.keep_listed(prefix, visit, |visit| self.store.scan(prefix, from, visit));
         }

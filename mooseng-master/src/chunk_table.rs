@@ -1,5 +1,8 @@
 //! Ordered tables with an entry for each of many chunks. An entry takes two bytes more than its value, whereas a
 //! `BTreeMap` would add the whole id and leave its nodes half empty.
+//!
+//! The entries are stored in sorted *pages*. All ids in a page share their upper 48 bits, which the page's key holds,
+//! so an entry stores only the low 16.
 
 use std::collections::BTreeMap;
 
@@ -74,6 +77,7 @@ impl<T: Copy> ChunkTable<T> {
         self.len = self.len - old.len() + values.len();
         let added = values.len().saturating_sub(old.len());
         if page.len() + added > page.capacity() {
+            // The page grows by an eighth, because doubling would leave much of it unused.
             page.reserve_exact(added + page.len() / 8);
         }
         page.splice(old, values.iter().map(|value| (low, *value)));
@@ -82,8 +86,8 @@ impl<T: Copy> ChunkTable<T> {
         } else if page.len() < page.capacity() / 2 {
             page.shrink_to_fit();
         } else if size_of_val(&page[..]) > PAGE_BYTES {
-            // A chunk's values stay in one page.
-            let middle = page[page.len() / 2].0;
+            // A chunk's values stay in one page, so the split comes before the first value of the middle chunk.
+            let (middle, _) = page[page.len() / 2];
             let at = positions(page, middle).start;
             if at > 0 {
                 let upper = page.split_off(at);
@@ -97,8 +101,9 @@ impl<T: Copy> ChunkTable<T> {
     /// Iterates over the values of `from` and of all later chunks, in order.
     pub(crate) fn iter_from(&self, from: ChunkId) -> impl Iterator<Item = (ChunkId, T)> {
         let first = self.page(from).map_or(from.raw(), |(first, _)| *first);
+        let (_, from_low) = split(from);
         self.pages.range(first..).flat_map(move |(first, page)| {
-            let start = if *first < from.raw() { positions(page, split(from).1).start } else { 0 };
+            let start = if *first < from.raw() { positions(page, from_low).start } else { 0 };
             let id = move |low: u16| ChunkId::from_raw(first & !LOW_BITS | u64::from(low));
             page[start..].iter().map(move |(low, value)| (id(*low), *value))
         })

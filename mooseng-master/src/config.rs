@@ -165,6 +165,7 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         config::load(path, |text| {
             let config = ConfigFile::parse(text)?.check()?;
+            // These keys are only checked here.
             FurtherAddresses::parse(text, &config.listen)?;
             Ok(config)
         })
@@ -267,8 +268,8 @@ impl ConfigFile {
         let number = number.ok_or_else(|| ConfigError::value("id", "give 1 to 65535"))?;
         self.normalize()?;
         self.check_region()?;
-        let names = self.peers.iter().map(|peer| &peer.name).chain([&self.name]);
-        ensure(names.map(String::len).max() <= Some(TEXT_MAX), "name", || {
+        let mut names = self.peers.iter().map(|peer| &peer.name).chain([&self.name]);
+        ensure(names.all(|name| name.len() <= TEXT_MAX), "name", || {
             format!("give names of {TEXT_MAX} bytes at most")
         })?;
         ensure((1..=9).contains(&self.copies), "copies", || "give 1 to 9".into())?;

@@ -109,7 +109,10 @@ pub(crate) fn open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Ope
 pub(crate) fn open_undamaged(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     refuse_if_out_of_service(&config.data)?;
     let mut opened = try_open(config, entropy)?;
-    opened.damaged.pop().map_or(Ok(opened), |store| Err(store.into()))
+    match opened.damaged.pop() {
+        Some(store) => Err(store.into()),
+        None => Ok(opened),
+    }
 }
 
 /// Whether other masters are known, without the store.
@@ -207,6 +210,7 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
     let place = StorePlace::new(data);
     let cache = RowCache::new(config.cache);
     let mut hot = Vec::new();
+    // A damaged store is not fatal yet: `open_replica` decides about it once the log is open.
     let store = match open_store(&cache, &place, CellId::ROOT, &mut hot) {
         Err(error) if !error.is::<DamagedStore>() => return Err(error),
         store => store,
@@ -215,12 +219,14 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
     let mut others = Vec::new();
     let mut damaged = Vec::new();
     let root = open_replica(config, store, &mut segments, &mut recovered, &mut damaged)?;
+    let (root_state, _) = &root;
     let mut found = cells::Found::default();
     if damaged.is_empty() {
-        found = cells::find(&place, &root.0, &mut segments, &mut recovered)?;
+        found = cells::find(&place, root_state, &mut segments, &mut recovered)?;
+        // The cells that the key `cells` adds, for benchmarks, are not in the cell map.
         found
             .in_service
-            .extend((1..config.cells).map(CellId::from_raw).filter(|cell| !follows_map(&root.0, *cell)));
+            .extend((1..config.cells).map(CellId::from_raw).filter(|cell| !follows_map(root_state, *cell)));
     } else {
         // No cell is served without the root cell's rows, but each keeps this master's vote.
         recovered.retain(|cell, _| !place.of(*cell).dir().join(OUT_OF_SERVICE).exists());
@@ -233,6 +239,7 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
         let store = open_store(&cache, &place.of(cell), cell, &mut hot);
         others.push(open_replica(config, store, &mut segments, &mut recovered, &mut damaged)?);
     }
+    // Opening a cell has removed its log from `recovered`, so any that is left belongs to no known cell.
     if let Some(cell) = recovered.into_keys().next() {
         bail!(
             "the log in {} has entries of {cell}, which `cells` does not cover: raise it again",

@@ -65,6 +65,7 @@ impl Job {
                 collect(nodes, &self.masters, self.now, &mut upload).and_then(|header| upload.finish(header));
             outcome.failed = upload.failures.into_keys().collect();
             let replied: Vec<String> = survey.replies.into_keys().collect();
+            // The servers that replied before are surveyed again, so that the survey includes the new archive.
             survey = Survey::of(nodes, &replied);
             self.prune(nodes, &survey, created.is_ok().then_some(upload.piece.id.as_str()));
             outcome.created = Some(created.map_err(|error| format!("{error:#}")));
@@ -103,7 +104,7 @@ impl Job {
         }
     }
 
-    /// Whether a master announces the same host as one of the servers there.
+    /// Whether a master runs on the machine `name`: its address has the same host as that of a chunkserver there.
     fn has_master(&self, name: &str) -> bool {
         let mut servers = self.servers.iter().filter(|server| server.host == name);
         servers.any(|server| self.masters.iter().any(|master| host(master) == host(&server.address)))
@@ -205,6 +206,7 @@ impl<N: Nodes> Sink for Upload<'_, N> {
     fn write(&mut self, bytes: Bytes) -> anyhow::Result<()> {
         self.piece.data = bytes;
         if self.piece.offset == 0 {
+            // The first piece is offered to one candidate after another, until enough have accepted it.
             self.piece.id = read_header(&mut &self.piece.data[..], None)?.id;
             while self.chosen.len() < self.wanted
                 && let Some(best) = policy::take_best(&mut self.spare, &self.chosen)
@@ -212,6 +214,7 @@ impl<N: Nodes> Sink for Upload<'_, N> {
                 self.send(vec![best]);
             }
         } else {
+            // `send` puts back the servers that accept this piece too.
             let chosen = std::mem::take(&mut self.chosen);
             self.send(chosen);
         }

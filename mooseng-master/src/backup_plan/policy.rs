@@ -55,8 +55,10 @@ pub(crate) fn expired(backups: &[Dated], keep: usize, now: TimeNs) -> Vec<String
     let mut rank = |(_, created): &Dated| {
         let Some(created) = created.filter(|created| is_plausible(*created, now)) else { return 2 };
         dated += 1;
+        // The newest archive comes first, so the first one seen of a day is that day's last.
         let is_last_of_day = days.insert(created.raw().div_euclid(DAY_NS));
-        u8::from(!is_last_of_day && dated > keep.div_ceil(2))
+        let is_among_newest = dated <= keep.div_ceil(2);
+        if is_last_of_day || is_among_newest { 0 } else { 1 }
     };
     let mut ranked: Vec<(u8, &Dated)> = backups.iter().map(|backup| (rank(backup), backup)).collect();
     ranked.sort_by_key(|(rank, _)| *rank);

@@ -1,5 +1,7 @@
 //! Decides when the root cell's leader surveys the chunkservers' archives and makes a new one. Pure.
 //!
+//! A *survey* asks the chunkservers which archives they have. A *run* is an administrator's request for a backup.
+//!
 //! Nothing here is replicated: each leader asks the chunkservers, and so also notices lost copies.
 
 use std::collections::VecDeque;
@@ -141,12 +143,15 @@ impl Schedule {
         let interval = at.policy.interval;
         let (last_ended, pause) = self.backoff;
         let not_before = START_DELAY.min(interval).max(last_ended + pause.min(interval));
+        // A new archive is needed if the newest is missing or too old, predates a forced recovery, or has lacked
+        // copies for a while.
         let is_needed = self.is_older(at, interval)
             || self.newest.is_some_and(|newest| newest.epoch < at.epoch)
             || self.short_since.is_some_and(|since| at.now >= since + RETRY_PAUSE);
         at.policy.is_scheduled && !at.is_suspended && at.now >= not_before && is_needed
     }
 
+    /// Whether the newest archive has at least this age, or there is none.
     fn is_older(&self, at: &Situation, age: Duration) -> bool {
         self.newest.is_none_or(|newest| at.wall.seconds_since(newest.created) >= age.as_secs())
     }
@@ -157,7 +162,10 @@ impl Schedule {
         self.surveyed = Some(now);
         self.newest = newest;
         let Some(created) = created else { return };
-        self.error.clone_from(created.as_ref().map_or_else(|error| error, |done| &done.warning));
+        self.error.clone_from(match created {
+            Ok(done) => &done.warning,
+            Err(error) => error,
+        });
         let (_, last_pause) = self.backoff;
         let pause = last_pause.saturating_mul(2).max(RETRY_PAUSE);
         self.backoff = (now, if self.error.is_empty() { Duration::ZERO } else { pause });
@@ -182,6 +190,7 @@ impl Schedule {
     fn problem(&self, at: &Situation) -> Option<String> {
         let limit = at.policy.interval.max(START_DELAY);
         let is_slow = self.running.is_some_and(|(_, since)| at.now > since + limit);
+        // A problem needs a cause, which is the last error or a slow task, and also a bad state of the archives.
         let cause = Some(self.error.as_str()).filter(|error| !error.is_empty());
         let cause = cause.or(is_slow.then_some("a backup takes longer than backup_interval"))?;
         let state = match self.newest {

@@ -25,7 +25,8 @@ pub(super) fn normalize(file: &mut ConfigFile) -> Result<(), ConfigError> {
     let is_alone = file.peers.len() == 1;
     for peer in &mut file.peers {
         let address = config::address("address in peers", &mut peer.address, MASTER_PORT)?;
-        ensure(is_alone || !address.is_wildcard() && address.port() != 0, "address in peers", || {
+        let is_connectable = !address.is_wildcard() && address.port() != 0;
+        ensure(is_alone || is_connectable, "address in peers", || {
             format!("others cannot connect to {address}: give the address of master {}", peer.id)
         })?;
         if peer.name.is_empty() {

@@ -1,4 +1,6 @@
 //! Ends a turn: does background work, proposes what has accumulated, and applies committed entries for a limited time.
+//!
+//! A *turn* is one iteration of the event loop.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -87,7 +89,7 @@ impl MasterCore {
         });
     }
 
-    /// Whether a lock request that has stood by waits for the next turn.
+    /// Whether an applied entry has woken a waiting lock request, which the next turn must serve.
     pub(crate) fn has_woken_standby(&self, now: Duration) -> bool {
         self.groups.iter().any(|group| self.service.cells.has_woken_standby(group.cell(), now))
     }

@@ -20,10 +20,13 @@ pub(super) fn load_or_create(
 ) -> anyhow::Result<MasterId> {
     let path = data.join(CLUSTER_ID);
     match std::fs::read_to_string(&path) {
-        Ok(found) => {
-            let ours = parse(&found).filter(|(found, id)| (*found, id.number()) == (cluster, number.into()));
+        Ok(text) => {
+            let ours = parse(&text).filter(|(found, id)| *found == cluster && id.number() == u64::from(number));
             ours.map(|(_, id)| id).with_context(|| {
-                let owner = match parse(&found) { Some((found, id)) => format!("{found} master {}", id.number()), None => mooseng_env::excerpt::first_line(&found), };
+                let owner = match parse(&text) {
+                    Some((found, id)) => format!("{found} master {}", id.number()),
+                    None => mooseng_env::excerpt::first_line(&text),
+                };
                 format!(
                     "{} belongs to cluster {owner}, not to {cluster} master {number}: correct `cluster_id` and `id`, or point `data` at this master's own directory or an empty one",
                     data.display(),
@@ -44,6 +47,7 @@ pub(super) fn load_or_create(
     }
 }
 
+/// Parses the line `CLUSTER master ID`.
 fn parse(text: &str) -> Option<(ClusterId, MasterId)> {
     let mut words = text.split_whitespace();
     Some((ClusterId::parse(words.next()?)?, MasterId::from_raw(words.next_back()?.parse().ok()?)))
@@ -60,6 +64,7 @@ pub(super) fn release_if_unused(config: &Config, entropy: &dyn Entropy) -> anyho
     if (cluster, number) == (config.cluster, config.number) || !data.join(FORMAT_FILE).exists() {
         return Ok(());
     }
+    // The directory is opened under its old identity. If that fails, it counts as used.
     if !open_files(&Config { cluster, number, ..config.clone() }, entropy)
         .is_ok_and(|opened| is_unused(&opened))
     {
@@ -76,6 +81,7 @@ pub(super) fn release_if_unused(config: &Config, entropy: &dyn Entropy) -> anyho
 
 fn is_unused(opened: &Opened) -> bool {
     std::iter::once(&opened.root).chain(&opened.others).all(|(state, log)| {
-        state.applied_index() == 0 && log.entries.is_empty() && log.purged.0 == 0 && log.hard_state.term == 0
+        let (purged_index, _) = log.purged;
+        state.applied_index() == 0 && log.entries.is_empty() && purged_index == 0 && log.hard_state.term == 0
     })
 }

@@ -32,6 +32,7 @@ pub(super) fn open_store(
         opened => Arc::new(cache.wrap(opened.with_context(opening)?)),
     };
     let rows = HotRows::new(Arc::downgrade(&store), data.join(HOT_ROWS));
+    // A store in the legacy format has yet to be converted, so its rows are not probed.
     let may_be_legacy = cell == CellId::ROOT && !data.join(FORMAT_FILE).exists();
     let probe =
         |state: MetaState| if may_be_legacy { Ok(state) } else { state.probe_formats().map(|()| state) };
@@ -51,5 +52,6 @@ pub(super) fn open_store(
 /// group would then apply it to the empty state.
 pub(super) fn storeless(cell: CellId, log: Recovered) -> Option<(MetaState, Recovered)> {
     let state = MetaState::open(Arc::new(MemoryStore::new()), cell).ok()?;
-    (log.purged.0 > 0).then_some((state, log))
+    let (purged_index, _) = log.purged;
+    (purged_index > 0).then_some((state, log))
 }

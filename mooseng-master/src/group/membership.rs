@@ -169,18 +169,19 @@ fn links(
     // The cell map may name a master that has left the cluster, and so has no address.
     let reachable = config.peers.iter().filter(|peer| !peer.address.is_empty());
     let configured = reachable.map(|peer| (peer.id, peer.id, peer.address.clone()));
-    let of = |id: MasterId, address: &String| {
+    let link_to = |id: MasterId, address: &String| {
         (id.number(), id.raw(), routes.address(id).unwrap_or(address).clone())
     };
     let join_requests = membership
         .join_requests
         .values()
         .filter(|join_request| is_dialled(join_request, members, routes))
-        .map(|join_request| of(join_request.id, &join_request.address));
-    let reported = membership.reported_members.iter().map(|(id, address)| of(*id, address));
+        .map(|join_request| link_to(join_request.id, &join_request.address));
+    let reported = membership.reported_members.iter().map(|(id, address)| link_to(*id, address));
+    // Another master may have sent a later membership than this one has applied.
     let later = routes.later.iter().flat_map(|view| &view.members);
-    let current = members.members.iter().chain(later).map(|member| of(member.id, &member.address));
-    let left = membership.left.values().map(|(id, address)| of(*id, address));
+    let current = members.members.iter().chain(later).map(|member| link_to(member.id, &member.address));
+    let left = membership.left.values().map(|(id, address)| link_to(*id, address));
     // Each source yields (number, raw id, address). Of several entries with one number, the last in this chain wins.
     let by_number: BTreeMap<u64, (u64, String)> = configured
         .chain(reported)

@@ -1,4 +1,7 @@
 //! Decides, from the cell map and the reports, which cells this master hosts and with which parameters.
+//!
+//! A *report* is a leader's description of its cell, including the members. A *replica* is this master's copy of a
+//! cell.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,6 +59,7 @@ pub(super) fn should_stop(groups: &Groups, group: &Group, now: Duration) -> Opti
 /// Whether a replica that was closed at `since` may be moved aside, after which the master can join the cell again. An
 /// empty replica must not take the place of a voter with the same member id.
 pub(super) fn may_discard(groups: &Groups, cell: CellId, since: Duration, now: Duration) -> bool {
+    // Only a report that has arrived after the replica was closed counts.
     let is_reported_since = groups.reports().age(cell, now).is_some_and(|age| since + age < now);
     let votes = |report: &CellReport| {
         report.masters.iter().any(|master| master.voter && master.number == own_number(groups))
@@ -105,6 +109,8 @@ pub(super) fn assignment(
             row.iter().flat_map(|row| &row.voters).map(peer).collect()
         }
     };
+    // The cell is local if all its voters are in one named region. The peers stand in for voters that this master
+    // does not know yet.
     let mut voters: Vec<u64> =
         groups.get(cell).iter().flat_map(|group| group.members().voters()).map(|id| id.number()).collect();
     if is_creating || voters.is_empty() {
@@ -113,6 +119,7 @@ pub(super) fn assignment(
     let regions: BTreeSet<&str> =
         voters.iter().map(|number| root.state().regions().of_master(*number)).collect();
     let assignment = Assignment {
+        // A group is bootstrapped only by an initial voter whose map is current and that has no report of it.
         may_bootstrap: *was_current
             && report.is_none()
             && row.is_some_and(|row| is_initial_voter(groups, row)),

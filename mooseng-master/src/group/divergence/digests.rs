@@ -97,7 +97,11 @@ impl Digests {
     /// Records a hash reported by another master. Duplicates are harmless.
     pub(crate) fn record_peer(&mut self, peer: MasterId, index: u64, digest: u64) {
         let fits = self.others.len() < PEERS_MAX || self.others.contains_key(&peer);
-        if fits && self.others.entry(peer).or_default().add(index, digest) {
+        if !fits {
+            return;
+        }
+        let is_new = self.others.entry(peer).or_default().add(index, digest);
+        if is_new {
             self.judged = None;
         }
     }

@@ -19,23 +19,19 @@ use crate::raft::{LogEntry, MembershipChange, Node, NodeConfig, Recovered, Role}
 impl Group {
     /// Proposes one change toward the desired membership. Returns whether there is nothing to do.
     pub(crate) fn reconcile_membership(&mut self, root: Option<&Self>, now: Duration) -> bool {
-        // A membership change is proposed without a ticket, so one may still be pending.
+        // A membership change is proposed without a ticket, so a waiting proposal that has none may be an earlier
+        // change that is still pending.
         if self.waiting.values().any(|(_, ticket)| ticket.is_none()) {
             return false;
         }
         // A new address is recorded by adding the member again in its role. In every release, that changes only its
         // details.
-        let again = |member: Member| {
-            (
-                if member.voter {
-                    MembershipChange::Voter(member.id)
-                } else {
-                    MembershipChange::Learner(member.id)
-                },
-                member,
-            )
+        let add_again = |member: Member| {
+            let id = member.id;
+            let change = if member.voter { MembershipChange::Voter(id) } else { MembershipChange::Learner(id) };
+            (change, member)
         };
-        let Some((change, member)) = next_move(self, root).map(again).or_else(|| next_change(self, now))
+        let Some((change, member)) = next_move(self, root).map(add_again).or_else(|| next_change(self, now))
         else {
             return true;
         };
@@ -112,7 +108,8 @@ fn learner(join_request: &JoinRequest, wants_vote: bool) -> Member {
 /// configuration.
 pub(crate) fn group_of(config: &GroupConfig, state: &MetaState, recovered: &Recovered) -> Membership {
     // A joining master may have seen a term, but has no entries until it receives a snapshot.
-    let blank = state.applied_index() == 0 && recovered.purged.0 == 0 && recovered.entries.is_empty();
+    let (purged_index, _) = recovered.purged;
+    let blank = state.applied_index() == 0 && purged_index == 0 && recovered.entries.is_empty();
     if blank { state.membership().clone() } else { known_group(state, &config.peers) }
 }
 
@@ -157,6 +154,8 @@ pub(crate) fn node(
 fn next_change(group: &Group, now: Duration) -> Option<(MembershipChange, Member)> {
     let bootstrapping = group.state.settings().is_none();
     let configured = |number: u64| group.config.peers.iter().any(|peer| peer.id == number);
+    // A non-member is admitted if it replaces an inactive member with its number, or, while the cluster is being
+    // bootstrapped, if it is a configured master.
     let wanted = |join_request: &&JoinRequest| {
         let old = group.members.by_number(join_request.id.number());
         group.members.get(join_request.id).is_none()
@@ -169,6 +168,7 @@ fn next_change(group: &Group, now: Duration) -> Option<(MembershipChange, Member
         let wants_vote = group.members.by_number(join_request.id.number()).is_none_or(|old| old.wants_vote);
         return Some((MembershipChange::Learner(join_request.id), learner(join_request, wants_vote)));
     }
+    // A learner that has caught up first displaces its inactive predecessor, and then becomes a voter if it wants to.
     let ready = |member: &&Member| !member.voter && group.node.has_caught_up(member.id);
     for member in group.members.members.iter().filter(ready) {
         let old = group.members.members.iter().find(|other| {

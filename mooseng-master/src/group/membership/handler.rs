@@ -1,4 +1,6 @@
 //! Exchanges join requests, views of the membership and epochs with the other masters, and notices this master's removal.
+//!
+//! A *view* is a master's list of the members, with the epoch and the log index at which it held.
 
 use std::time::Duration;
 
@@ -81,7 +83,8 @@ impl MembershipHandler<'_> {
             && self.should_bootstrap(now)
     }
 
-    /// Drops the expired requests of masters that wanted to replace a member at another address, to dial that again.
+    /// Drops the expired requests of masters that wanted to replace a member at another address. Such a request can
+    /// take the member's link, so the member is dialled again afterwards.
     fn forget_absent_successors(&mut self, now: Duration) {
         let members = self.members;
         let requests = &mut self.membership.join_requests;
@@ -130,7 +133,7 @@ impl MembershipHandler<'_> {
         let lost = |join_request: &JoinRequest| join_request.lost_group;
         let has_lost = self.config.lost_group || self.membership.pending_joins(now).any(lost);
         // A cell that the map lists as being created has no data to lose.
-        if has_lost && !self.assignment.is_some() {
+        if has_lost && self.assignment.is_none() {
             if !self.membership.logged_lost {
                 self.membership.logged_lost = true;
                 tracing::error!(
@@ -164,7 +167,8 @@ impl MembershipHandler<'_> {
             return;
         }
         let known = self.membership.join_requests.contains_key(&id.number());
-        if join.name.len().max(join.address.len()) > TEXT_MAX || (!known && !self.membership.has_space(now)) {
+        let is_too_long = join.name.len() > TEXT_MAX || join.address.len() > TEXT_MAX;
+        if is_too_long || (!known && !self.membership.has_space(now)) {
             return;
         }
         let has_new_address =
@@ -232,6 +236,7 @@ impl MembershipHandler<'_> {
             && self.cell() == CellId::ROOT
             && self.routes.later.as_ref().is_none_or(|known| known.index < view.index)
         {
+            // This master is behind, and keeps the newest view so that it can dial the members that it does not know.
             self.routes.later = Some(view.clone());
             self.effects.push(Effect::Relink);
         }
@@ -265,6 +270,7 @@ impl MembershipHandler<'_> {
     pub(in crate::group) fn is_of_this_epoch(&mut self, batch: &PeerMessages) -> bool {
         let own = self.peer_epoch();
         let theirs = batch.epoch;
+        // An epoch of 0 is unknown, and matches any.
         if own == 0 || theirs == 0 || own == theirs {
             return true;
         }
@@ -281,16 +287,17 @@ impl MembershipHandler<'_> {
     pub(in crate::group) fn hello_received(&mut self, hello: &PeerHello) {
         if self.cell() == CellId::ROOT {
             self.routes.connected(hello.number, &hello.address);
-            // It may have missed changes of the group or lost its directory, and so know no address to reply to.
+            // The other master may have missed changes of the group or lost its directory, and so know no address to
+            // reply to.
             if let Some(member) = self.members.by_number(hello.number)
                 && !self.membership.removed
             {
                 self.send_view(member.id);
             }
         }
-        let at = |number: u64, address: &str| (number, address) == (hello.number, hello.address.as_str());
-        let known = self.members.members.iter().any(|member| at(member.id.number(), &member.address))
-            || self.config.peers.iter().any(|peer| at(peer.id, &peer.address));
+        let is_sender = |number: u64, address: &str| (number, address) == (hello.number, hello.address.as_str());
+        let known = self.members.members.iter().any(|member| is_sender(member.id.number(), &member.address))
+            || self.config.peers.iter().any(|peer| is_sender(peer.id, &peer.address));
         if self.is_outside() || !known {
             return;
         }
@@ -303,6 +310,7 @@ impl MembershipHandler<'_> {
         let Some(&had) = hello.had.get(&self.cell()) else { return };
         // A release without cells sends 0 here.
         let epoch = if epoch == 0 { hello.epoch } else { epoch };
+        // A current leader has an acknowledgement of more entries than this master's log had when it connected.
         if epoch == self.members.epoch && term >= self.node.term() && index > had {
             self.lose_log(index, had);
         }
