@@ -107,6 +107,7 @@ impl Monitor {
     pub(crate) fn visit(&self) -> Vec<FileAtRisk> {
         let mut state = self.shared.state.lock();
         let now = self.shared.clock.monotonic();
+        // After a pause between visits, whatever was not refreshed meanwhile is out of date, and is dropped.
         if now >= state.visited_until {
             state.files.clear();
             if self.shared.schedule == Schedule::OnVisits {
@@ -126,8 +127,8 @@ impl Monitor {
         let is_waiting = |state: &mut State| {
             let Sources { status, sampler, .. } = &state.sources;
             let is_complete = sampler.history.len() > 1 && sampler.masters.has_rates();
-            !matches!(status, Some(Err(_)))
-                && (!is_complete || sampler.awaits_clients(self.shared.clock.monotonic()))
+            let has_failed = matches!(status, Some(Err(_)));
+            !has_failed && (!is_complete || sampler.awaits_clients(self.shared.clock.monotonic()))
         };
         let mut state = self.shared.state.lock();
         self.shared.changed.wait_while_for(&mut state, is_waiting, limit);
@@ -220,6 +221,7 @@ impl Shared {
         )) {
             Ok(files) => {
                 let mut state = self.state.lock();
+                // The chunks may have been repaired during the lookup.
                 state.files = if state.has_files_at_risk() { files } else { Vec::new() };
             }
             // The findings still count the chunks, and the next lookup tries again.

@@ -127,6 +127,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let map = map.unwrap_or_default();
     let repair_left_s = chunks.as_ref().and_then(|root| repair::seconds_left(root, &map));
     let mut chunks = chunks.map(pb::ChunkHealthReply::from);
+    // The other cells' totals are added to the root cell's. `cluster` has copies of three of them, updated below.
     health::add_reports(&map, &mut cluster.reply, chunks.as_mut());
     if cluster.inodes.is_some() {
         let pb::ClusterStatusReply { inodes, chunks, used_bytes, .. } = cluster.reply;
@@ -211,7 +212,13 @@ fn wait<T>(
 ) -> Option<T> {
     let result = result.recv_timeout(deadline.saturating_duration_since(Instant::now()));
     let result = result.unwrap_or_else(|_| Err(anyhow!("a master has stopped answering")));
-    result.map_err(|error| *failure = Some(format!("{error:#}"))).ok()
+    match result {
+        Ok(value) => Some(value),
+        Err(error) => {
+            *failure = Some(format!("{error:#}"));
+            None
+        }
+    }
 }
 
 /// Says how safe the data of a cluster with a leader is, and why. Of the `total` chunks, the newest are not counted yet.
@@ -271,7 +278,7 @@ fn activity(
         if chunks.todo > 0 {
             add("repair", repair::describe(chunks.todo, repair_left_s));
         }
-        // A cell without a leader also leaves the totals incomplete.
+        // A cell without a leader also leaves the totals incomplete, although nothing is being counted there.
         if !chunks.complete && cells.iter().all(|cell| cell.state != "no-leader") {
             add("counting", "the leader is checking every chunk's copies".to_owned());
         }

@@ -57,7 +57,7 @@ pub(crate) fn run(target: &Target, args: &TopArgs) -> anyhow::Result<ExitCode> {
     let is_terminal = std::io::stdin().is_terminal()
         && std::io::stdout().is_terminal()
         && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
-    if args.once || !args.json && !is_terminal {
+    if args.once || (!args.json && !is_terminal) {
         return once(&monitor, args);
     }
     if args.json {
@@ -86,10 +86,11 @@ fn once(monitor: &Monitor, args: &TopArgs) -> anyhow::Result<ExitCode> {
 
 /// Prints samples until the reader closes the pipe.
 fn stream(monitor: &Monitor, interval: Duration) -> anyhow::Result<()> {
-    // A stream outlasts outages, and reports them as a state.
+    // A stream outlasts outages, and reports them as a state, so a failure of this wait is ignored.
     drop(monitor.await_rates(interval + FIRST_RATES_MAX));
     loop {
-        output::json_line(&monitor.view(u64::MAX).0)?;
+        let (view, _) = monitor.view(u64::MAX);
+        output::json_line(&view)?;
         // With no event requested, this sleeps for the interval unless the pipe reports an error or a hang-up.
         if !wait(std::io::stdout(), PollFlags::empty(), interval)?.is_empty() {
             return Ok(());
@@ -105,7 +106,7 @@ fn interact(monitor: &Monitor) -> anyhow::Result<()> {
     }
     let terminal = ratatui::try_init().context("cannot control the terminal; use --once or --json");
     let shown = terminal.and_then(|terminal| {
-        // Its destructor would print an error if the terminal has gone, and so panic.
+        // If the terminal has gone, its destructor would print an error, and so panic. The cursor is restored by hand.
         let mut terminal = ManuallyDrop::new(terminal);
         let shown = show(&mut terminal, monitor, &stop);
         drop(terminal.show_cursor());
@@ -124,7 +125,8 @@ fn show(terminal: &mut DefaultTerminal, monitor: &Monitor, stop: &AtomicBool) ->
         // Reading an event would loop for ever on a terminal that has hung up, so it is done only if there is input and
         // no error or hang-up.
         let input = wait(std::io::stdin(), PollFlags::IN, REDRAW_INTERVAL)?;
-        if !input.difference(PollFlags::IN).is_empty() {
+        let has_gone = !input.difference(PollFlags::IN).is_empty();
+        if has_gone {
             break;
         }
         while !input.is_empty() && event::poll(Duration::from_millis(1))? {

@@ -153,6 +153,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         output::line("ready: stop with Ctrl-C");
         watch(&mut daemons, links.as_ref(), args.respawn, &mut signals)
     };
+    // The cluster is shut down whatever the result, so errors are returned only afterwards.
     let done = serve();
     // The mounts need the links to save their data.
     links.iter().for_each(Links::restore_all);
@@ -264,9 +265,10 @@ fn listeners(layout: &Layout) -> Vec<Node> {
 fn check_ports_are_free(nodes: &[Node], remedy: &str) -> anyhow::Result<()> {
     for node in nodes {
         let address = &node.address;
+        let is_in_use = std::net::TcpListener::bind(address)
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse);
         ensure!(
-            !std::net::TcpListener::bind(address)
-                .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse),
+            !is_in_use,
             "{} cannot listen on {address}: the port is in use. {remedy}",
             node.name
         );
@@ -307,11 +309,12 @@ impl Startup<'_> {
         if !self.wait(|| Ok(missing_servers(masters, layout)))? {
             return Ok(false);
         }
-        let is_new = std::cell::Cell::new(false);
+        let has_added_regions = std::cell::Cell::new(false);
         // On a busy machine the masters may measure too long a round trip at first, and refuse the regions.
+        // An error therefore counts as something that the cluster still lacks, and `wait` tries again.
         let register = |regions| match regions::register(masters, regions, sets_rtt) {
             Ok(added) => {
-                is_new.set(added);
+                has_added_regions.set(added);
                 None
             }
             Err(error) => Some(format!("{error:#}")),
@@ -320,7 +323,7 @@ impl Startup<'_> {
             return Ok(false);
         }
         if let Some(regions) = &layout.regions
-            && is_new.get()
+            && has_added_regions.get()
         {
             if !self.wait(|| Ok(regions::missing_protection(masters)))? {
                 return Ok(false);
@@ -339,7 +342,7 @@ impl Startup<'_> {
     /// a stop signal.
     fn mounts(&mut self, mounts: &[Mount], mut mounting: Mounting) -> anyhow::Result<Option<Mounting>> {
         if mounting == Mounting::Wanted {
-            let created: Vec<&Mount> = mounts.iter().filter(|mount| !mount.point.exists()).collect();
+            let new_points: Vec<&Mount> = mounts.iter().filter(|mount| !mount.point.exists()).collect();
             for mount in mounts {
                 self.daemons.start(&mount.name)?;
             }
@@ -351,7 +354,7 @@ impl Startup<'_> {
             mounting = Mounting::Unavailable(format!("this system forbids mounting ({refusal})"));
             // The mount points that this start has created are removed, because files copied there would land on the
             // local disk.
-            for mount in &created {
+            for mount in &new_points {
                 drop(std::fs::remove_dir(&mount.point));
             }
         }

@@ -77,6 +77,7 @@ pub(crate) fn run(target: &Target, args: &WebArgs) -> anyhow::Result<ExitCode> {
             "the connection is not encrypted; on an untrusted network, use a TLS proxy or an SSH tunnel",
         );
     }
+    // The server runs on its own threads until a signal arrives.
     signals.forever().next();
     Ok(Exit::Done.into())
 }

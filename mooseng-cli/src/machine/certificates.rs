@@ -127,7 +127,7 @@ impl Setup {
                 text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {}", output::path(&path)))?;
             let line =
                 format!("certificate_file = {}\n", Value::try_from(self.machine.certificate(Role::Client))?);
-            // A key after a table's header would belong to that table, so the line goes right after the leading comments.
+            // A key after a table's header would belong to that table, so the line follows the leading comments.
             let comment_bytes: usize = old
                 .split_inclusive('\n')
                 .take_while(|line| line.starts_with('#') && line.ends_with('\n'))

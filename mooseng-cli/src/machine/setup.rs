@@ -105,7 +105,10 @@ impl Setup {
 
     /// Fails if one of these files exists, unless the interrupted run may have written it.
     pub(crate) fn refuse_existing(&self, paths: &[PathBuf], remedy: &str) -> anyhow::Result<()> {
-        match paths.iter().find(|path| !self.resumes && path.symlink_metadata().is_ok()) {
+        if self.resumes {
+            return Ok(());
+        }
+        match paths.iter().find(|path| path.symlink_metadata().is_ok()) {
             Some(path) => bail!("this machine is already set up ({} exists): {remedy}", output::path(path)),
             None => Ok(()),
         }
@@ -116,6 +119,7 @@ impl Setup {
         for (role, location) in node.daemons() {
             let config = self.machine.config(role);
             self.refuse_existing(std::slice::from_ref(&config), &format!("it keeps its {role}"))?;
+            // Only a resumed set-up gets here with a configuration, and its daemon may already run.
             if config.exists() {
                 continue;
             }
@@ -142,7 +146,7 @@ impl Setup {
         Ok(())
     }
 
-    /// Accepts empty disks and, except for a new cluster, those of one earlier server for each new one.
+    /// Accepts empty disks. Unless the cluster is new, each server may also take over the disks of one earlier server.
     fn check_disks(&self, node: &Node) -> anyhow::Result<()> {
         let mut owners = Vec::new();
         for disks in node.disks_by_server() {
@@ -150,8 +154,9 @@ impl Setup {
                 local::check_mounted(disk)?;
             }
             let Some(owner) = local::owner_of(disks)? else { continue };
+            let creates_cluster = self.pending.ends_with("init.pending");
             ensure!(
-                !self.pending.ends_with("init.pending"),
+                !creates_cluster,
                 "a disk is not empty, but has the chunks of a cluster: join or restore that one, or give other disks"
             );
             ensure!(
@@ -217,9 +222,10 @@ impl Setup {
             );
         }
         let missing = keys.iter().filter(|(role, ..)| !self.machine.key(*role).exists());
-        missing.into_iter().try_for_each(|(role, key, owner)| {
-            files::create(&self.machine.key(*role), &hex(key.bytes()), 0o600, *owner)
-        })
+        for (role, key, owner) in missing {
+            files::create(&self.machine.key(*role), &hex(key.bytes()), 0o600, *owner)?;
+        }
+        Ok(())
     }
 
     /// Writes the configurations that do not exist, and creates their directories.
@@ -232,6 +238,7 @@ impl Setup {
                 "the disks belong to another cluster, {other}: repeat this command with other disks"
             );
         }
+        // Every machine gets a client's configuration. Only a daemon has a location, and directories.
         for (role, location) in [(Role::Client, None)]
             .into_iter()
             .chain(node.daemons().map(|(role, location)| (role, Some(location))))

@@ -16,7 +16,7 @@ use crate::command::file::access::Access;
 use crate::command::file::objects::Object;
 use crate::{Target, admin, output};
 
-/// Those of `mfsmount`, the only tool with `-V`.
+/// The long options of `mfsmount`. No other tool has any, and `parse` recognises `mfsmount` as the only one with `-V`.
 const LONG_OPTIONS: [(&str, char); 5] =
     [("help", 'h'), ("version", 'V'), ("meta", 'm'), ("password", 'p'), ("nostdopts", 'n')];
 
@@ -55,14 +55,14 @@ impl<'a> Call<'a> {
             ));
         }
         let numbers = Numbers::choose(
-            options.iter().map(|option| option.0),
+            options.iter().map(|(letter, _)| *letter),
             &std::env::var("MFSHRFORMAT").unwrap_or_default(),
         );
         Ok(Self { target, access: Access::new(target), options, operands, numbers })
     }
 
     pub(super) fn value(&self, letter: char) -> Option<&str> {
-        self.options.iter().rfind(|option| option.0 == letter).map(|option| option.1.as_str())
+        self.options.iter().rfind(|(given, _)| *given == letter).map(|(_, value)| value.as_str())
     }
 
     pub(super) fn has(&self, letter: char) -> bool {
@@ -83,7 +83,7 @@ pub(super) fn print(before: &str, path: &Path, after: &str) {
     if io::stdout().is_terminal() {
         return output::line(&format!("{before}{}{after}", output::path(path)));
     }
-    // The reader may have closed the pipe.
+    // The reader may have closed the pipe, so an error is ignored.
     io::stdout()
         .write_all(&[before.as_bytes(), path.as_os_str().as_bytes(), after.as_bytes(), b"\n"].concat())
         .ok();
@@ -122,7 +122,7 @@ pub(super) fn describe_lookup(error: &io::Error) -> String {
         (Errno::NOTDIR, "ENOTDIR"),
         (Errno::LOOP, "ELOOP"),
     ];
-    match names.iter().find(|name| Some(name.0) == Errno::from_io_error(error)) {
+    match names.iter().find(|(errno, _)| Some(*errno) == Errno::from_io_error(error)) {
         Some((errno, name)) => format!("{name} ({})", strerror(*errno)),
         None => error.to_string(),
     }

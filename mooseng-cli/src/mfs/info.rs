@@ -32,9 +32,10 @@ pub(super) fn directory(call: &Call<'_>) -> Result<ExitCode> {
             ('s', "size:", usage.allocated_bytes, "B"),
             ('r', "realsize:", usage.stored_bytes, "B"),
         ];
+        // With options, their numbers precede the path on one line. Without any, all rows follow it.
         let selected: String = rows
             .iter()
-            .filter(|row| call.has(row.0))
+            .filter(|(letter, ..)| call.has(*letter))
             .map(|(_, _, number, unit)| call.numbers.show(*number, unit, 0) + "\t")
             .collect();
         let all = rows.map(|(_, label, number, unit)| {
@@ -63,7 +64,7 @@ fn copies(chunk: &Chunk) -> u32 {
 
 pub(super) fn check(call: &Call<'_>) -> Result<ExitCode> {
     call::answer(&call.operands, |file| {
-        // An index with a patch has two chunks.
+        // An index with a patch has two chunks, and the one with fewer copies counts.
         let mut by_index = BTreeMap::new();
         let mut counts = BTreeMap::new();
         let mut text = String::new();
@@ -76,8 +77,8 @@ pub(super) fn check(call: &Call<'_>) -> Result<ExitCode> {
         for copies in by_index.values() {
             *counts.entry(*copies).or_insert(0) += 1;
         }
-        let holes =
-            by_index.keys().next_back().map_or(0, |last| u64::from(*last) + 1) - by_index.len() as u64;
+        let index_count = by_index.keys().next_back().map_or(0, |last| u64::from(*last) + 1);
+        let holes = index_count - by_index.len() as u64;
         let rows = counts.into_iter().map(|(copies, count)| {
             (format!("chunks with {copies} {}:", if copies == 1 { "copy" } else { "copies" }), count)
         });

@@ -129,6 +129,7 @@ impl Settings {
                 *setting = given.into();
             }
         }
+        // A port in the source overrides `mfsport`.
         if address.contains(':') {
             self.port.clear();
         }
@@ -157,7 +158,7 @@ pub(super) fn run(call: &Call<'_>) -> Result<ExitCode> {
             ('S', "mfssubfolder="),
             ('s', "threads=1"),
         ];
-        options.extend(keys.iter().filter(|key| key.0 == *letter).map(|(_, key)| format!("{key}{value}")));
+        options.extend(keys.iter().filter(|(known, _)| known == letter).map(|(_, key)| format!("{key}{value}")));
         if *letter == 'o' {
             options.extend(value.split(',').map(str::to_owned));
         }
@@ -184,7 +185,9 @@ pub(crate) fn translate(source: Option<&str>, point: Option<&Path>, options: &[S
     for option in options.iter().filter(|option| !option.starts_with("mfscfgfile=")) {
         settings.add(option)?;
     }
-    source.map_or(Ok(()), |source| settings.add_source(source))?;
+    if let Some(source) = source {
+        settings.add_source(source)?;
+    }
     let Settings { host, port, subfolder, point: configured, options, warnings } = settings;
     for warning in &warnings {
         output::note(warning);
@@ -200,14 +203,14 @@ pub(crate) fn translate(source: Option<&str>, point: Option<&Path>, options: &[S
 }
 
 /// Mounts, unless the same source is mounted there. `mount -a` and other callers look for MooseFS in the mount table,
-/// and call again. A writable mount does not stand in for a read-only one.
+/// find none, and call again. A writable mount does not stand in for a read-only one.
 pub(crate) fn mount_once(target: &Target, args: &StartArgs) -> Result<ExitCode> {
     let is_same = || {
-        let found = mooseng_client::mount_source(&args.mount_point).zip(args.source.as_ref());
-        found.is_some_and(|((present, _), wanted)| {
-            let present = present.to_string_lossy();
-            present == **wanted || (wanted.starts_with(":/") && present.ends_with(wanted))
-        })
+        let Some((present, _)) = mooseng_client::mount_source(&args.mount_point) else { return false };
+        let Some(wanted) = &args.source else { return false };
+        let present = present.to_string_lossy();
+        // A source that names no masters is compared only by its directory.
+        present == **wanted || (wanted.starts_with(":/") && present.ends_with(wanted))
     };
     // The attempt comes first, because it checks the options and replaces a dead mount.
     start::run(target, args).or_else(|error| {

@@ -22,6 +22,7 @@ fn human(number: u64, is_binary: bool) -> String {
     let scaled = (0..).zip(PREFIXES).find_map(|(power, (decimal, binary))| {
         let unit = base.pow(power);
         let prefix = if is_binary { binary } else { decimal };
+        // The value in this unit, rounded to a whole number and to tenths.
         let [whole, tenths] = [1, 10].map(|factor| (u128::from(number) * factor + unit / 2) / unit);
         match tenths {
             ..100 if power > 0 => Some(format!("{}.{}{prefix}", tenths / 10, tenths % 10)),
@@ -52,6 +53,7 @@ impl Numbers {
     /// Formats a number for a column of this many digits, or with 0 for none. `unit` is "B" or empty.
     pub(super) fn show(self, number: u64, unit: &str, digits: usize) -> String {
         match self {
+            // Each power of 1,024 takes three digits off the column.
             Self::Plain(power) => format!("{:>1$}", number >> (10 * power), digits.saturating_sub(3 * power)),
             Self::Human { is_binary, with_plain } => {
                 let indent = if unit.is_empty() && digits > 0 { " " } else { "" };
@@ -70,7 +72,7 @@ impl Numbers {
 pub(super) fn parse(text: &str) -> Option<u64> {
     let (number, prefix) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let prefix = prefix.strip_suffix('B').unwrap_or(prefix);
-    let (power, _) = (0..).zip(PREFIXES).find(|(_, names)| names.0 == prefix || names.1 == prefix)?;
+    let (power, _) = (0..).zip(PREFIXES).find(|(_, (decimal, binary))| *decimal == prefix || *binary == prefix)?;
     let unit = if prefix.ends_with('i') { 1024_u128 } else { 1000 }.pow(power);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;

@@ -39,6 +39,8 @@ fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
     let bytes =
         |applies: bool| limits.map(|limit| if applies { limit.map(|amount| amount.bytes) } else { None });
     let used = du::measure(&call.access, directory, true)?;
+    // Each row has a name, a unit, the amount in use, and the soft and hard limits. The directory itself is not
+    // counted among the inodes.
     let rows = [
         (
             "inodes",
@@ -52,6 +54,7 @@ fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
     ];
     let rows = rows.map(|(name, unit, used, limits)| {
         let show = |number| call.numbers.show(number, unit, WIDE);
+        // A missing limit is a dash, as wide as a number.
         let [soft, hard] = limits.map(|limit| {
             limit
                 .filter(|value| *value != UNLIMITED)

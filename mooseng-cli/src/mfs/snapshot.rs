@@ -58,6 +58,7 @@ fn place(source: &Path, destination: &Path) -> Result<PathBuf> {
         .symlink_metadata()
         .map_err(|error| anyhow!("{}: lstat error: {}", source.display(), describe_lookup(&error)))?;
     let path = match destination.canonicalize() {
+        // The clone goes into an existing directory under the source's name, unless a slash follows the source.
         Ok(real) if real.is_dir() && !has_slash(source) => real.join(
             if stat.is_dir() { source.canonicalize()? } else { source.into() }
                 .file_name()
@@ -97,7 +98,7 @@ pub(super) fn remove(call: &Call<'_>) -> Result<ExitCode> {
     let terminal = Terminal::new("removing");
     let partly = if call.has('f') { Partly::MarkedPart } else { Partly::Nothing };
     let remove = |path: &Path| {
-        // MooseFS would remove the target of a symbolic link.
+        // MooseFS would remove the target of a symbolic link. Here such a path is refused.
         require(!path.symlink_metadata()?.is_symlink(), Errno::PERM)?;
         let object = call::find(path)?;
         let has_removed_all = marked::remove(&object.path, partly, &terminal)?;

@@ -93,7 +93,8 @@ impl Daemons {
     }
 
     pub(super) fn load(&self, id: u64) -> Option<Load> {
-        self.0.get(&id)?.1
+        let (_, load) = self.0.get(&id)?;
+        *load
     }
 
     pub(super) fn has_rates(&self) -> bool {
@@ -128,7 +129,12 @@ impl Client {
         let rate = |now: u64, before: u64| Some(now.checked_sub(before)?.saturating_mul(1000) / elapsed_ms);
         let read = rate(report.read_bytes, last.report.read_bytes);
         let written = rate(report.written_bytes, last.report.written_bytes);
-        let rate = read.zip(written).map(|(read, written)| Throughput::new(read, written));
+        let rate = match (read, written) {
+            (Some(read), Some(written)) => Some(Throughput::new(read, written)),
+            // A counter has fallen.
+            _ => None,
+        };
+        // The next report is expected after the same time as this one.
         Self { report, rate, expires: first.expires.saturating_add(Duration::from_millis(elapsed_ms)) }
     }
 
@@ -171,7 +177,7 @@ impl Sampler {
         client.and_then(|client| client.rate(now)).unwrap_or_default()
     }
 
-    /// Sums the rates of all clients.
+    /// Sums the rates of all clients. The sum is 0 without clients, and unknown if there are some and none has a rate.
     pub(super) fn throughput(&self, now: Duration) -> Throughput {
         let throughput = self.clients.as_ref().and_then(|clients| {
             let rates = clients.values().flatten().filter_map(|client| client.rate(now));
@@ -188,7 +194,9 @@ impl Sampler {
 
     /// Records the number of pending chunks, if the leader knows it.
     pub(super) fn record_backlog(&mut self, now: Duration, pending: Option<u64>) {
-        if pending.is_none_or(|pending| self.backlog.back().is_some_and(|(_, last)| pending > *last)) {
+        let exceeds_last = |pending: u64| self.backlog.back().is_some_and(|(_, last)| pending > *last);
+        // The pace is measured anew whenever the number is unknown or has risen.
+        if pending.is_none_or(exceeds_last) {
             self.backlog.clear();
         }
         self.backlog.retain(|(at, _)| now.saturating_sub(*at) <= REPAIR_WINDOW);

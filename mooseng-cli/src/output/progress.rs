@@ -28,11 +28,17 @@ pub(super) fn suspend(print: impl FnOnce()) {
 #[derive(Debug)]
 pub(crate) struct Progress {
     bar: ProgressBar,
-    /// The label and the figures, shared with the thread that redraws the line.
-    text: Arc<Mutex<(String, String)>>,
+    /// The thread that redraws the line shares this.
+    text: Arc<Mutex<Text>>,
     unit: &'static str,
     started: Instant,
     rate: Rate,
+}
+
+#[derive(Debug)]
+struct Text {
+    label: String,
+    figures: String,
 }
 
 impl Progress {
@@ -44,7 +50,7 @@ impl Progress {
 
     /// Starts a line that shows the label and the elapsed time. `unit` names what [`Self::update`] counts.
     pub(crate) fn new(label: &str, unit: &'static str) -> Self {
-        let text = Arc::new(Mutex::new((printable(label), String::new())));
+        let text = Arc::new(Mutex::new(Text { label: printable(label), figures: String::new() }));
         let mut bar = ProgressBar::hidden();
         if Self::is_shown() {
             bar = LINES.add(bar.with_style(style(Arc::clone(&text))));
@@ -54,14 +60,18 @@ impl Progress {
     }
 
     pub(crate) fn set_label(&self, label: &str) {
-        self.text.lock().0 = printable(label);
+        self.text.lock().label = printable(label);
     }
 
     /// Shows the rate, and the time left if the total is known.
     pub(crate) fn update(&mut self, done: u64, total: Option<u64>) {
-        if Self::is_shown() && self.rate.record(self.started.elapsed(), done) {
+        if !Self::is_shown() {
+            return;
+        }
+        let is_sampled = self.rate.record(self.started.elapsed(), done);
+        if is_sampled {
             let figures = describe(done, total, self.rate.per_second(), self.unit);
-            self.text.lock().1 = figures;
+            self.text.lock().figures = figures;
         }
     }
 }
@@ -74,10 +84,10 @@ impl Drop for Progress {
 }
 
 /// The line stays empty until [`DELAY`] has passed, and an empty line is not drawn.
-fn style(text: Arc<Mutex<(String, String)>>) -> ProgressStyle {
+fn style(text: Arc<Mutex<Text>>) -> ProgressStyle {
     let render = move |state: &ProgressState, line: &mut dyn std::fmt::Write| {
         if state.elapsed() >= DELAY {
-            let (label, figures) = &*text.lock();
+            let Text { label, figures } = &*text.lock();
             write!(line, "[{}] {label}{figures}", duration(state.elapsed())).unwrap_or_default();
         }
     };
@@ -98,6 +108,7 @@ impl Rate {
             Some((_, before)) if done < *before => self.0.clear(),
             _ => {}
         }
+        // The last sample before the window stays, so that the samples span all of it.
         while self.0.get(1).is_some_and(|(at, _)| *at + WINDOW < now) {
             self.0.pop_front();
         }

@@ -88,10 +88,12 @@ pub(super) fn table(map: &pb::CellMap) -> Vec<Cell> {
 
 /// Revises the verdict on the root cell's masters and on all chunks by the state of the other cells.
 pub(super) fn assess_safety(cells: &[Cell], has_leader: bool, verdict: (Safety, String)) -> (Safety, String) {
+    // Cell 0 is the root cell.
     let others = || cells.iter().filter(|cell| cell.cell != 0);
     let silent: Vec<&Cell> = others().filter(|cell| cell.state == "no-leader").collect();
     let lacking_voter =
         others().find(|cell| cell.voters_reachable.is_some_and(|reachable| reachable < cell.voters));
+    let is_safe = matches!(verdict, (Safety::Safe, _));
     match (&silent[..], lacking_voter) {
         _ if cells.is_empty() => verdict,
         _ if !has_leader => {
@@ -101,7 +103,7 @@ pub(super) fn assess_safety(cells: &[Cell], has_leader: bool, verdict: (Safety, 
         }
         ([only], _) => (Safety::Unavailable, format!("no leader has reported for the cell at {}", only.path)),
         ([_, ..], _) => (Safety::Unavailable, format!("no leader has reported for {} cells", silent.len())),
-        ([], Some(cell)) if verdict.0 == Safety::Safe => {
+        ([], Some(cell)) if is_safe => {
             (Safety::Degraded, format!("a voter of the cell at {} is down", cell.path))
         }
         ([], _) => verdict,

@@ -46,8 +46,9 @@ impl Replication {
             });
         }
         let mirror = Mirror::of(map, cell);
-        let mut members = map.cells.iter().filter(|other| other.junction == cell.junction);
-        if !members.any(|member| Mirror::of(map, member).is_some()) {
+        let mut at_junction = map.cells.iter().filter(|other| other.junction == cell.junction);
+        let junction_has_mirror = at_junction.any(|other| Mirror::of(map, other).is_some());
+        if !junction_has_mirror {
             return None;
         }
         let report = leading_report(cell);

@@ -56,7 +56,7 @@ impl Overview {
         let line = |cell: &Cell| {
             let region = if cell.region.is_empty() { String::new() } else { format!(" in {}", cell.region) };
             let leader = cell.leader.as_ref().map(|name| format!("{name} leads"));
-            // A line has no room for both.
+            // A line has no room for both the role in replication and the leader, so the role comes first.
             let role = cell.replication.as_ref().map(Replication::describe).or(leader);
             let role = role.map(|role| format!(", {role}")).unwrap_or_default();
             row("", &format!("{:<width$}  {}, {} voters{region}{role}", cell.path, cell.state, cell.votes()))
@@ -169,6 +169,7 @@ fn servers(cluster: &ClusterStatus) -> String {
         return "unknown".into();
     }
     let up = cluster.servers.iter().filter(|server| server.state == "up");
+    // The sum is `None` unless the numbers of every server are known.
     let sum = up
         .clone()
         .try_fold((0, 0), |(all, failed), server| Some((all + server.disks?, failed + server.disks_failed?)));

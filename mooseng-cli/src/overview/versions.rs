@@ -57,7 +57,7 @@ impl Versions {
             let count = |&(count, what): &(u64, &str)| {
                 (count > 0).then(|| format!("{count} {what}{}", if count == 1 { "" } else { "s" }))
             };
-            // The commit tells the builds apart, so the format versions after it are cut off.
+            // A version ends in `(commit C, format version N)`. The commit tells builds apart, so the rest is cut off.
             let short = match version.split_once(", format") {
                 Some((head, _)) => format!("{head})"),
                 None => version.clone(),

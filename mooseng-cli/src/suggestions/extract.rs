@@ -57,6 +57,7 @@ pub(super) fn from_source(text: &str) -> Vec<Suggestion> {
 /// Returns the commands that the web view's tabs pass as `finish("ROWS", "COMMAND", notes)`.
 pub(super) fn from_tabs(text: &str) -> Vec<Suggestion> {
     let code = text.split("#[cfg(test)]").next().unwrap_or(text);
+    // The text after each opening quote splits at its quotes into ROWS, the comma, and COMMAND.
     let commands = code.split(".finish(\"").skip(1).filter_map(|call| call.split('"').nth(2));
     commands.map(|command| Suggestion { command: format!("{PROGRAM}{command}"), form: Form::Whole }).collect()
 }
@@ -110,6 +111,7 @@ pub(super) fn words(line: &str) -> Vec<String> {
         match letter {
             '\'' | '"' => word.extend(letters.by_ref().take_while(|next| *next != letter)),
             '$' if letters.as_str().starts_with('(') => {
+                // This skips the rest of the substitution.
                 letters.find(|next| *next == ')');
                 word.push('1');
             }

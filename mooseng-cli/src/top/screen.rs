@@ -149,7 +149,8 @@ impl Screen {
         let (focused, other) = if self.on_clients { (&clients, &servers) } else { (&servers, &clients) };
         // Each table needs one row for its heading.
         let room = usize::from(area.height).saturating_sub(2);
-        self.page = focused.rows.len().min(room - other.rows.len().min(room / 3));
+        let reserved_for_other = other.rows.len().min(room / 3);
+        self.page = focused.rows.len().min(room - reserved_for_other);
         self.first = self.first.min(focused.rows.len() - self.page);
         let own = Window { first: self.first, count: self.page, has_focus: self.has_keys };
         let others = Window::top(other.rows.len().min(room - self.page));
@@ -342,7 +343,7 @@ fn cells(cells: &[Cell]) -> Listing {
         let leader = or_dash(cell.leader.clone());
         let inodes = or_dash(cell.inodes.map(|count| count.to_string()));
         let size = or_dash(cell.file_bytes.map(output::bytes));
-        // The size of a mirror says less than its age.
+        // The size of a mirror says less than the age of its recovery point (RPO), so the column shows that.
         let size = cell
             .replication
             .as_ref()

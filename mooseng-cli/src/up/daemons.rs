@@ -83,8 +83,11 @@ impl Daemons {
     /// Returns the pid of a daemon that an earlier `up` left running.
     fn leftover_pid(&self, name: &str) -> Option<String> {
         let pid: i32 = fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()?;
-        test_kill_process(Pid::from_raw(pid)?).ok()?;
-        // The pid may have been reused.
+        let exists = test_kill_process(Pid::from_raw(pid)?).is_ok();
+        if !exists {
+            return None;
+        }
+        // The pid may have been reused, so the process must have the daemon's configuration among its arguments.
         let config = config_path(&self.data, name);
         let ours = procfs::arguments(pid.cast_unsigned()).contains(&config.into_os_string());
         ours.then(|| pid.to_string())
@@ -251,10 +254,12 @@ impl Daemons {
     fn stop_kind(&mut self, kind: &str) -> anyhow::Result<Vec<String>> {
         let clock = SystemClock::default();
         let is_mount = kind == "mount";
+        // A mount that has detached is saving its dirty data, and gets more time before it is killed.
         let is_saving = |point: &Path| {
             clock.monotonic() < MOUNT_STOP_MAX && matches!(system::is_mounted(point), Ok(false))
         };
         let mut failures = Vec::new();
+        // The first pass sends `SIGTERM` to every daemon. Later passes reap them, and kill those that take too long.
         let mut signalled = false;
         loop {
             let mut running = self

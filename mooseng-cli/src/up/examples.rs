@@ -89,8 +89,8 @@ fn add_mirror(masters: &Masters, regions: &Regions, path: &str) -> anyhow::Resul
 pub(super) fn complete(masters: &Masters, regions: &Regions) {
     let clock = SystemClock::default();
     for Example { path, complete, .. } in EXAMPLES {
-        if let Some(Err(error)) = complete.map(|complete| retry(&clock, || complete(masters, regions, path)))
-        {
+        let Some(complete) = complete else { continue };
+        if let Err(error) = retry(&clock, || complete(masters, regions, path)) {
             output::note(&format!("failed to complete the example directory {path}: {error:#}"));
         }
     }

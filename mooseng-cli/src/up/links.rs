@@ -53,6 +53,7 @@ impl Links {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error).context("wait for `mooseng link`"),
         }
+        // The listener does not block, so this fails if the wait has ended without a caller.
         let Ok((stream, _)) = self.listener.accept() else { return Ok(()) };
         let mut exchange = || -> anyhow::Result<()> {
             stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
@@ -122,7 +123,7 @@ fn directions(
     let is_named =
         move |from, to| region.is_none_or(|name| name == from) && other.is_none_or(|name| name == to);
     let all = (1..=count).flat_map(move |from| (1..=count).map(move |to| (from, to)));
-    all.filter(move |&(from, to)| from != to && (is_named(from, to) || !one_way && is_named(to, from)))
+    all.filter(move |&(from, to)| from != to && (is_named(from, to) || (!one_way && is_named(to, from))))
 }
 
 #[cfg(test)]

@@ -133,6 +133,7 @@ impl Relay {
             let (has_callers, ready) = self.wait(self.turn(clock.monotonic()))?;
             let turn = self.turn(clock.monotonic());
             let mut ready = ready.into_iter();
+            // Each connection does its work, and is dropped once it has ended.
             self.connections.retain_mut(|connection| {
                 connection.advance(turn, ready.next().unwrap_or_default(), &mut scratch)
             });
@@ -188,6 +189,7 @@ impl Relay {
                         break;
                     }
                 };
+                // A connection whose addresses name no route from one of the regions is dropped, which closes it.
                 let route = Route::decode(source, *address);
                 let route = route.filter(|route| usize::from(route.from) <= self.listeners.len());
                 let accepted = |route| Connection::new(Socket::accepted(stream), route, now).ok();

@@ -1,6 +1,7 @@
 //! Points the configurations of a copied or moved data directory at that directory.
 //!
-//! `up` writes absolute paths. Without this step, a copy would start daemons on the original's data.
+//! `up` writes absolute paths. Without this step, a copy would start daemons on the original's data. The *origin* of a
+//! configuration is the data directory for which it was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -46,11 +47,13 @@ pub(super) fn relocate(data: &Path, layout: &Layout) -> anyhow::Result<()> {
     let origins: BTreeSet<&Path> =
         configs.iter().filter_map(Config::origin).filter(|origin| !is_same(origin, data)).collect();
     let moved = |path: &Path| {
-        // The innermost origin wins, and a copy may lie inside its original.
+        // A copy may lie inside its original. So the innermost directory that contains the path counts, and if that is
+        // `data` itself, the path stays.
         let roots = origins.iter().copied().chain([data]).filter(|root| path.starts_with(root));
         let root = roots.max_by_key(|root| root.components().count())?;
         Some(data.join(path.strip_prefix(root).ok()?))
     };
+    // An origin that still holds a cluster was copied, not moved.
     for original in origins.iter().filter(|origin| origin.join(LAYOUT_FILE).exists()) {
         for config in &configs {
             config.check_unshared(data, original, &moved)?;
@@ -111,7 +114,8 @@ impl Config {
         self.paths.data.iter().chain(&self.paths.disks)
     }
 
-    /// Storage outside the data directory, or behind a symbolic link, was not copied.
+    /// Fails if this daemon would use its original's storage. Storage outside the data directory, or behind a symbolic
+    /// link, was not copied.
     fn check_unshared(
         &self,
         data: &Path,

@@ -25,8 +25,8 @@ pub(crate) fn check() -> anyhow::Result<()> {
     }
     if let Err(error) = File::options().read(true).write(true).open("/dev/fuse") {
         // Only EACCES comes from the mode. A container that forbids the device gives EPERM.
-        let is_mode = !root && Errno::from_io_error(&error) == Some(Errno::ACCESS);
-        ensure!(!is_mode, "this user cannot access /dev/fuse: as root, run  chmod 666 /dev/fuse");
+        let is_denied_by_mode = !root && Errno::from_io_error(&error) == Some(Errno::ACCESS);
+        ensure!(!is_denied_by_mode, "this user cannot access /dev/fuse: as root, run  chmod 666 /dev/fuse");
         bail!("cannot open /dev/fuse: {error}");
     }
     if !in_path("fusermount3") {

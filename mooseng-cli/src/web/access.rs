@@ -10,9 +10,9 @@ use ring::hmac;
 /// The rule for a listener.
 #[derive(Debug)]
 pub(super) enum Access {
-    /// On loopback: any request that is addressed to this machine. A page of another site can make the browser send a
-    /// request here by rebinding its own name, but that name is then in `Host`. Paths need this token, since
-    /// the file permissions hide them from some local users.
+    /// On loopback, a request needs no token, but its `Host` must name this machine. A page of another site can make
+    /// the browser send a request here by rebinding its own name, and is refused because that name is then in `Host`.
+    /// Only a request with this token sees paths, since the file permissions hide them from some local users.
     Local(Secret),
     /// Requests for data must carry this token.
     Token(Secret),

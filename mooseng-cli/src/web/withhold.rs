@@ -1,7 +1,7 @@
 //! Removes the file system's paths from a reply to a viewer without the token; pure.
 //!
-//! Findings and errors have paths inside their sentences, and a name may contain any character. So every text ends where
-//! a path begins, which also covers the texts of later releases.
+//! Findings and errors have paths inside their sentences, and a name may contain any character. The end of a path
+//! cannot be found, so every text is cut off where one begins. That also covers the texts of later releases.
 
 use serde_json::Value;
 

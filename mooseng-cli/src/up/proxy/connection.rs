@@ -70,6 +70,7 @@ impl Connection {
         let deliveries = self.deliveries(turn.cuts);
         let flags = |end: usize| {
             let mut flags = PollFlags::empty();
+            // An end fills its own pipe, and is written to from the other one.
             flags.set(PollFlags::IN, self.pipes[end].has_space(turn.window));
             flags.set(PollFlags::OUT, deliveries[1 - end].is_some_and(|due| due <= turn.now));
             flags
@@ -104,7 +105,7 @@ impl Connection {
             forward.fill(&self.caller, now.max(self.accepted_at + 2 * delay) + delay, window, scratch);
         }
         match &self.target {
-            // The caller gave up on a handshake that the cut prevented.
+            // A cut in either direction prevents the handshake. The connection waits, unless the caller has given up.
             Target::Undialled if open != [true; 2] => return !forward.has_ended(),
             Target::Undialled if now >= self.accepted_at + delay => {
                 let dialled = Socket::dial_through(None, self.route.target());
@@ -137,7 +138,8 @@ impl Connection {
 
     /// Ends a dial: the target becomes `Connected`, or after a failure `Refused` at `refusal_due`.
     fn finish_dial(&mut self, refusal_due: Duration) {
-        if let Target::Dialling(socket) = std::mem::replace(&mut self.target, Target::Refused(refusal_due))
+        let former = std::mem::replace(&mut self.target, Target::Refused(refusal_due));
+        if let Target::Dialling(socket) = former
             && socket.is_connected().is_ok_and(|connected| connected)
             && socket.set_nodelay().is_ok()
         {

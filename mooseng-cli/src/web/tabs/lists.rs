@@ -101,6 +101,7 @@ pub(super) fn quotas(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
         let ranked = |(mut status, counts): quota::list::Listed| {
             let permille =
                 |(_, used, limit): (_, u64, u64)| u128::from(used) * 1000 / u128::from(limit.max(1));
+            // Full quotas come first, and then those that have used the largest share of a limit.
             let rank = Reverse((status.is_full(), status.resources().map(permille).max()));
             // `Row::new` omits the path of a directory that has moved, but the page shows it, with the flag beside it.
             let has_moved = std::mem::take(&mut status.has_moved);
@@ -145,7 +146,7 @@ pub(super) fn snapshots(cells: &Cells, notes: &mut Vec<String>) -> Result<Value>
         schedules.read(count, || {
             let page = admin::call_recent(masters, &pb::ListSchedulesRequest { after })?.schedules;
             after =
-                page.iter().flat_map(|snapshot| &snapshot.root).map(|root| root.inode).max().unwrap_or(after);
+                page.iter().flat_map(|schedule| &schedule.root).map(|root| root.inode).max().unwrap_or(after);
             let ranked = |schedule: &pb::SnapshotSchedule| {
                 let (path, has_moved) = place(schedule.root.as_ref());
                 (

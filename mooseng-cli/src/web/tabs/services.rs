@@ -18,7 +18,7 @@ pub(super) fn classes(cells: &Cells) -> Result<Value> {
     Ok(json!({ "classes": classes.into_iter().map(Class::from).collect::<Vec<_>>() }))
 }
 
-/// Asks the chunkservers that are up, which works without a leader.
+/// Asks the chunkservers that are up for their backups. Without a leader, it asks all of them.
 pub(super) fn backups(cells: &Cells, overview: &Overview, notes: &mut Vec<String>) -> Value {
     let servers = &overview.cluster.servers;
     let asked = servers.iter().filter(|server| server.state == "up" || overview.leader.is_none());
