@@ -21,16 +21,19 @@ thread_local! {
 
 /// The cancellation token of one call: a flag that a signal raises, and the deadline that `within` sets.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Interrupt(Arc<AtomicBool>, Option<Instant>);
+pub(crate) struct Interrupt {
+    raised: Arc<AtomicBool>,
+    deadline: Option<Instant>,
+}
 
 impl Interrupt {
     /// Asks the call to end with [`ClientError::Interrupted`].
     pub(crate) fn raise(&self) {
-        self.0.store(true, Ordering::Release);
+        self.raised.store(true, Ordering::Release);
     }
 
     pub(crate) fn is_raised(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.raised.load(Ordering::Acquire)
     }
 
     /// Runs `call` on this thread under the token.
@@ -41,7 +44,7 @@ impl Interrupt {
 
 /// Runs optional background work, whose waits end with [`ClientError::Interrupted`] after `timeout`.
 pub(crate) fn within<T>(timeout: Duration, work: impl FnOnce() -> T) -> T {
-    Interrupt(Arc::default(), Some(Instant::now() + timeout)).run(work)
+    Interrupt { raised: Arc::default(), deadline: Some(Instant::now() + timeout) }.run(work)
 }
 
 /// Returns the token of this thread's call, for threads that help with it.
@@ -61,7 +64,7 @@ pub(crate) fn detached<T>(work: impl FnOnce() -> T) -> T {
 
 /// Runs a step that must not stop halfway. The thread has no token meanwhile, so `check` succeeds.
 pub(crate) fn masked<T>(step: impl FnOnce() -> T) -> T {
-    let _restore = Restore(CURRENT.take(), IS_MASKED.replace(true));
+    let _restore = Restore { token: CURRENT.take(), is_masked: IS_MASKED.replace(true) };
     step()
 }
 
@@ -72,30 +75,33 @@ pub(crate) fn is_masked() -> bool {
 
 /// Fails if the call that this thread is running has been interrupted.
 pub(crate) fn check() -> Result<()> {
-    let is_raised = |Interrupt(raised, deadline): &Interrupt| {
+    let must_end = |Interrupt { raised, deadline }: &Interrupt| {
         raised.load(Ordering::Acquire) || deadline.is_some_and(|deadline| Instant::now() >= deadline)
     };
-    let is_raised = CURRENT.with_borrow(|token| token.as_ref().is_some_and(is_raised));
-    if is_raised { Err(ClientError::Interrupted) } else { Ok(()) }
+    let is_interrupted = CURRENT.with_borrow(|token| token.as_ref().is_some_and(must_end));
+    if is_interrupted { Err(ClientError::Interrupted) } else { Ok(()) }
 }
 
 /// Whether the timeout of [`within`] has passed. Unlike a signal, it also ends the wait for a reply that may yet come.
 pub(crate) fn is_overdue() -> bool {
-    let deadline = CURRENT.with_borrow(|token| token.as_ref().and_then(|Interrupt(_, deadline)| *deadline));
+    let deadline = CURRENT.with_borrow(|token| token.as_ref().and_then(|token| token.deadline));
     deadline.is_some_and(|deadline| Instant::now() >= deadline)
 }
 
 fn with_token<T>(token: Option<Interrupt>, call: impl FnOnce() -> T) -> T {
-    let _restore = Restore(CURRENT.replace(token), IS_MASKED.get());
+    let _restore = Restore { token: CURRENT.replace(token), is_masked: IS_MASKED.get() };
     call()
 }
 
 /// Restores a thread's token and mask, also after a panic that its program catches.
-struct Restore(Option<Interrupt>, bool);
+struct Restore {
+    token: Option<Interrupt>,
+    is_masked: bool,
+}
 
 impl Drop for Restore {
     fn drop(&mut self) {
-        CURRENT.set(self.0.take());
-        IS_MASKED.set(self.1);
+        CURRENT.set(self.token.take());
+        IS_MASKED.set(self.is_masked);
     }
 }

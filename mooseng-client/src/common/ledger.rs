@@ -28,7 +28,8 @@ use crate::common::program::Program;
 
 /// The version of the layout, of the records and of the supervisor's messages.
 pub(crate) const FORMAT: u32 = 1;
-/// Each process has this many bits for the numbers that must grow throughout a session.
+/// Some numbers, such as those of requests, must grow throughout a session, across processes. A process counts in this
+/// many low bits, and its generation fills the bits above.
 const NUMBER_BITS: u32 = 48;
 
 /// The two regions of the memory.
@@ -168,7 +169,7 @@ impl Ledger {
     }
 }
 
-/// A set of records that follows some state.
+/// The records that describe one piece of state. Its owner calls `set` after each change.
 #[derive(Debug, Default)]
 pub(crate) struct Records(BTreeMap<[u64; record::WORDS], Slot>);
 

@@ -16,6 +16,7 @@ impl ClientOptions {
         if self.certificate_file.exists() && !is_readable() {
             return Ok(None);
         }
+        // If a certificate is configured but missing, the error names that file rather than the key.
         self.config.read_key().map(Some).map_err(|error| match given(&self.certificate_file) {
             Some(path) if !path.exists() => missing(path),
             _ => error,

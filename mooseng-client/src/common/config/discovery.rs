@@ -15,6 +15,7 @@ pub(crate) fn prefer_users_credentials(client: &mut ClientOptions, overrides: &[
     {
         client.config.client_key_file = key;
     }
+    // A certificate that the user has chosen, by an option or outside the installed directory, is kept.
     let is_named = overrides.iter().any(|(key, _)| key.eq_ignore_ascii_case("certificate_file"));
     let certificate = &mut client.certificate_file;
     let is_installed =

@@ -47,6 +47,7 @@ impl Log {
         let Some(table) = self.table.as_ref().filter(|table| !table.has_overflowed()) else { return };
         // An entry takes one word for its number, one for its length, and then its text.
         let needed = 2 + text.len().div_ceil(8);
+        // Returns the index of the page's first unused word, if the entry fits there.
         let place = |page: &Slot| {
             let at = load(page.words().get(1)?) as usize;
             (at + needed <= page.words().len()).then_some(at)
@@ -54,6 +55,7 @@ impl Log {
         if self.pages.last().and_then(place).is_none() {
             self.pages.push(table.insert(&[self.topic as u64, HEADER_WORDS as u64]));
         }
+        // If the table is full, the new slot has no words, and the entry is lost.
         let Some((page, at)) = self.pages.last().and_then(|page| Some((page.words(), place(page)?))) else {
             return;
         };
@@ -73,7 +75,9 @@ pub(super) fn read(table: &Table, topic: Topic) -> Vec<(u64, Vec<u8>)> {
     let mut entries = Vec::new();
     for page in table.used().filter(|page| topic.owns(page)) {
         let mut words = page.iter().take(load(&page[1]) as usize).skip(HEADER_WORDS).map(load);
-        while let Some((number, length)) = words.next().zip(words.next()) {
+        while let Some(number) = words.next()
+            && let Some(length) = words.next()
+        {
             entries.push((number, words.by_ref().flat_map(u64::to_le_bytes).take(length as usize).collect()));
         }
     }

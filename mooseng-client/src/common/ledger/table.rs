@@ -113,7 +113,8 @@ impl Table {
         let mut free = self.free.lock();
         let index = free.pop().unwrap_or_else(|| self.highest() + 1);
         if index * self.block_words >= self.words.len() {
-            if self.words[OVERFLOWED].swap(1, Ordering::AcqRel) == 0 {
+            let is_first_overflow = self.words[OVERFLOWED].swap(1, Ordering::AcqRel) == 0;
+            if is_first_overflow {
                 tracing::error!(
                     "the mount's ledger is full; it can no longer be upgraded or survive a crash"
                 );

@@ -19,7 +19,7 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 const LENGTH_WAIT: Duration = Duration::from_secs(1);
 
 /// The readable handles that bypass the page cache. The kernel ends their asynchronous reads at its own length, and never
-/// refreshes it for them.
+/// refreshes it for them. Their files are therefore *followed*: a periodic *round* raises the kernel's length of each.
 #[derive(Debug, Default)]
 pub(crate) struct Followers {
     handles: Mutex<HashSet<FileHandle>>,
@@ -76,6 +76,7 @@ impl FuseFs {
             let files = handles.into_iter().filter_map(|handle| fs.files.get(handle).ok());
             let recent_attr =
                 |file: Arc<OpenFile>| interrupt::within(LENGTH_WAIT, || fs.client.attrs.file_attr(&file));
+            // A file whose attributes cannot be fetched in time is left to the next round.
             for attr in files.map(recent_attr).filter_map(Result::ok) {
                 fs.coherence().prepare_length(&attr, AttrOutcome::NeedsLength);
             }

@@ -28,6 +28,7 @@ impl Coherence<'_> {
         let range = if self.writes_back { range } else { self.clip_to_length(file, range)? };
         let mut skipped: rangemap::RangeSet<u64> =
             self.bypass.lock().overtaken(file.inode(), range.end).into_iter().collect();
+        // Bytes that only the kernel has zeroed may hold another client's append, so they are left out too.
         skipped.extend(self.kernel.state(file.inode()).take_zeroed(&range));
         skipped.gaps(&range).try_for_each(|part| {
             self.write_pages(
@@ -43,15 +44,18 @@ impl Coherence<'_> {
     fn write_pages(&self, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
         let is_restricted = |attr: &Attributes| attr.flags().has(InodeFlags::RESTRICTIONS);
         let known = file.inode.lock().visible();
-        // Another client may have cleared the flag.
-        let current = known.filter(is_restricted).map(|_| self.client.attrs.file_attr(file)).transpose()?;
+        // Another client may have cleared the flag, so a restriction is confirmed with current attributes.
+        let current = match known {
+            Some(attr) if is_restricted(&attr) => Some(self.client.attrs.file_attr(file)?),
+            _ => None,
+        };
         let Some(attr) = current.filter(is_restricted) else {
             return self.client.writer.write_accepted(file, offset, data);
         };
         let (existing, added) =
             data.split_at(attr.size.saturating_sub(offset).min(data.len() as u64) as usize);
-        if (added.is_empty() || attr.flags().check_mutable().is_ok())
-            && self.client.read(file, offset, existing.len() as u64)?[..] == *existing
+        let may_add = added.is_empty() || attr.flags().check_mutable().is_ok();
+        if may_add && self.client.read(file, offset, existing.len() as u64)?[..] == *existing
         {
             return self.client.writer.write_accepted(file, offset + existing.len() as u64, added);
         }
@@ -65,9 +69,11 @@ impl Coherence<'_> {
     /// that may predate a truncation.
     fn clip_to_length(&self, file: &OpenFile, range: Range<u64>) -> Result<Range<u64>> {
         let size = || file.inode.lock().file.size();
+        // A range within the known length gets only a brief check for a truncation.
         if range.end <= size() {
             self.revalidate_briefly(file);
         }
+        // The known length may be out of date, so it is revalidated without that limit before bytes are cut off.
         if range.end > size() {
             self.client.attrs.try_revalidate(&file.inode)?;
         }

@@ -2,6 +2,9 @@
 //!
 //! The kernel locks a directory while it looks up or lists its names, so these replies never wait for the cell behind a
 //! junction. They name its root with attributes that have expired already, and the kernel then asks the cell, unlocked.
+//!
+//! The *map* lists the cells, and the *pinned* directories: the junctions and their ancestors. It also has the
+//! attributes that each cell last reported for its root.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +31,7 @@ pub(crate) struct Junctions {
     namespace: Arc<Namespace>,
     root: Root,
     has_cells: AtomicBool,
-    /// The map at the last tick.
+    /// The map at the last call of `follow_map`.
     followed: Mutex<Arc<CellMap>>,
     /// The attributes of each cell's root that the kernel last got from that cell.
     roots: Mutex<BTreeMap<CellId, Attributes>>,
@@ -51,7 +54,7 @@ impl Junctions {
         }
     }
 
-    /// Whether the cluster had cells at the last tick.
+    /// Whether the cluster had cells at the last call of `follow_map`.
     pub(crate) fn has_cells(&self) -> bool {
         self.has_cells.load(Ordering::Relaxed)
     }

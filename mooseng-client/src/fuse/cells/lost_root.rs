@@ -15,7 +15,10 @@ use crate::pure::cell_map::{CellMap, PinnedDirectory};
 impl Router {
     /// Returns what is known of a request's object, if that is a cell's root which this mount shows at a junction.
     pub(crate) fn cell_root(&self, map: &CellMap, request: &Request) -> Option<PinnedDirectory> {
-        let cell = is_cell_root(request.objects[0]).then(|| request.cell())?;
+        if !is_cell_root(request.objects[0]) {
+            return None;
+        }
+        let cell = request.cell();
         let junction = self.junctions.shown_junction(map, cell)?;
         let attr = self.junctions.root_attr(cell, &junction.attributes());
         let access_acl = known_acl(&attr, map.roots.get(&cell), request.uid)?;

@@ -1,5 +1,7 @@
 //! Answers queries about pinned directories from the cell map while the root cell has no leader, so that paths still
 //! lead to the other cells. It does the same for the root of any other cell, so that its parent can be listed.
+//!
+//! The *pinned* directories are the junctions and their ancestors. They cannot be renamed, and the map has them all.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +54,8 @@ impl Router {
             let ask = || router.in_cell(request, call, |fs| handler(fs, call, arguments));
             let cell = request.cell();
             let object = request.objects[0];
-            if cell != CellId::ROOT && !is_cell_root(object) || !router.junctions.has_cells() {
+            let may_be_in_map = cell == CellId::ROOT || is_cell_root(object);
+            if !may_be_in_map || !router.junctions.has_cells() {
                 return ask();
             }
             let map = router.namespace.map();
@@ -80,11 +83,13 @@ impl Router {
 
     /// Runs `ask` for as long as the cell may have a leader. Returns whether the request is finished.
     fn ask_leader<R: Reply>(&self, cell: CellId, call: &Call<'_, R>, ask: impl Fn()) -> bool {
-        let attempt = || {
-            self.namespace.await_open_in_background(cell).map_or_else(|error| call.fail(error), |()| ask())
+        let attempt = || match self.namespace.await_open_in_background(cell) {
+            Ok(()) => ask(),
+            Err(error) => call.fail(error),
         };
         let asked = self.outage.ask_leader(&self.namespace, cell, || call.attempt(attempt));
-        // An attempt does not send its failure. This one is no outage, so the request runs again to answer the caller.
+        // `Call::attempt` does not send a failure to the kernel. `Failed` is an ordinary error and no outage, so the
+        // request runs again to answer the caller.
         if asked == LeaderOutcome::Failed {
             ask();
         }
@@ -132,7 +137,7 @@ impl Router {
             }
             Found::CellRoot(attr) => reply_cell_root(reply, &attr),
             Found::Directory(attr) => {
-                // Only a refresh of the attributes makes the kernel drop a cached ACL.
+                // The kernel drops a cached ACL only when it refreshes the attributes, so they must expire at once.
                 let has_acl =
                     attr.flags().has(InodeFlags::ACLS) || self.kernel.state(attr.inode).sent.had_acl();
                 let attr_ttl = if has_acl { Duration::ZERO } else { MAP_TTL };
@@ -180,7 +185,8 @@ pub(crate) fn reply_cell_root(reply: ReplyEntry, attr: &Attributes) {
     reply.entry_with_ttls(&Duration::ZERO, &JUNCTION_TTL, &file_attr(attr), generation(attr));
 }
 
-/// Returns an extended attribute of a pinned directory, if the map can tell. It has no value but the access ACL.
+/// Returns an extended attribute of a pinned directory, or `None` if the request must wait for the cell. The map has
+/// only the access ACL, and flags that show whether other attributes exist.
 pub(crate) fn xattr(directory: &PinnedDirectory, name: &[u8], has_acls: bool) -> Option<Result<Bytes>> {
     let attr = &directory.attributes();
     match AclKind::of_attribute(name) {

@@ -18,11 +18,12 @@ impl Root {
     /// subdirectory. It may know that subdirectory twice: another client can move it below a directory that is in use
     /// here and has been moved out of it.
     pub(crate) fn nodes(self, inode: InodeId) -> impl Iterator<Item = INodeNo> {
-        // A root below a junction may have moved to another of its cells.
-        let root = if self.0.cell() == CellId::ROOT { self } else { self.in_cell(inode.cell()) };
-        let as_root =
-            (inode == self.0 || inode == root.0 && inode.cell() != CellId::ROOT).then_some(INodeNo::ROOT);
-        as_root.into_iter().chain((inode != InodeId::ROOT).then_some(INodeNo(inode.raw())))
+        // A root below a junction may have moved to another of its cells, where it has the same number.
+        let are_below_junctions = self.0.cell() != CellId::ROOT && inode.cell() != CellId::ROOT;
+        let is_moved_root = are_below_junctions && inode == self.in_cell(inode.cell()).0;
+        let as_root = (inode == self.0 || is_moved_root).then_some(INodeNo::ROOT);
+        let as_itself = (inode != InodeId::ROOT).then_some(INodeNo(inode.raw()));
+        as_root.into_iter().chain(as_itself)
     }
 }
 

@@ -189,10 +189,11 @@ impl Filesystem for Adapter {
             };
             let apply =
                 || fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid);
-            let result = match fh.zip(size) {
+            let result = match (fh, size) {
                 _ if is_write_back => fs.write_back_time(inode, change),
-                // A rollback sets no mode.
-                Some((handle, size)) if mode.is_none() => {
+                // The kernel rolls back a failed direct write by truncating to its own length, which may be out of
+                // date, and the guard refuses that. Such a rollback has a handle and sets no mode.
+                (Some(handle), Some(size)) if mode.is_none() => {
                     fs.rollback_guard().truncate(ids, handle, size, kill_suid_gid, apply)
                 }
                 _ => apply(),
@@ -329,6 +330,7 @@ impl Filesystem for Adapter {
                 fs.names_changed(parent);
                 fs.names_changed(newparent);
                 if fs.features.kernel_leases && result.is_ok() {
+                    // The kernel keeps a cached entry under its new name. An exchange gives two entries new names.
                     let names = [(fs.id(newparent), newname), (fs.id(parent), name)];
                     let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
                     fs.client.meta_cache.kernel_lease_renamed(moved);
@@ -642,7 +644,7 @@ impl Filesystem for Adapter {
                     return call.fill(!entry.is_dot(), add).unwrap_or(true);
                 };
                 let generation = fs.generation(attr);
-                // The attributes at a junction are not the cell's answer.
+                // The attributes of a cell's root in a listing do not come from that cell, so they are not recorded.
                 let attr =
                     if is_cell_root(attr.inode) { convert::file_attr(attr) } else { fs.record_attr(attr) };
                 let add = |reply: &mut ReplyDirectoryPlus| {

@@ -14,7 +14,8 @@ use crate::{OpenFile, Result};
 
 /// How long a reply waits for the removal of a page, which the kernel may keep locked until that reply.
 const PAGE_WAIT: Duration = Duration::from_millis(50);
-/// How long other clients wait for the rest of a record. It is shorter than the life of an idle write lease.
+/// The kernel may split one `write(2)` into two requests. Other clients wait this long for the second, so that their
+/// appends do not land in between. It is shorter than the life of an idle write lease.
 const REST_WAIT: Duration = Duration::from_millis(500);
 
 /// The part of a file that the kernel has copied an append to.
@@ -65,6 +66,8 @@ impl FuseFs {
         }
         self.kernel.invalidate_attributes(inode);
         self.client.stale_pages.note(inode);
+        // The kernel may keep this page locked until the reply, so its removal runs in the background and is awaited
+        // only briefly.
         if is_cached && part.is_within_page() && file.inode.was_read.load(Ordering::Relaxed) {
             waits::begin();
             self.client.stale_pages.await_dropped(&[inode], PAGE_WAIT);

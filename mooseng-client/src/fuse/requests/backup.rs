@@ -65,7 +65,7 @@ impl Originals<'_> {
         if let Some(page) = page
             && !may_have_privileges(attr)
         {
-            return Ok(Some(Original { inode: page << PAGE_BITS | shown & PAGE_MASK, mode: attr.mode }));
+            return Ok(Some(Original { inode: (page << PAGE_BITS) | (shown & PAGE_MASK), mode: attr.mode }));
         }
         let reply = self.client.masters.admin().original(attr.inode)?;
         if reply.inode == 0 {
@@ -82,17 +82,22 @@ impl Originals<'_> {
     }
 
     pub(crate) fn capabilities(&self, inode: InodeId) -> Result<Bytes> {
-        let asks = !self.client.attrs.current_attr(inode)?.no_xattrs;
-        let found = asks.then(|| self.client.masters.admin().original(inode)).transpose()?;
-        Ok(found.and_then(|attributes| attributes.capabilities).ok_or(FsError::NoAttribute)?)
+        if self.client.attrs.current_attr(inode)?.no_xattrs {
+            return Err(FsError::NoAttribute.into());
+        }
+        let original = self.client.masters.admin().original(inode)?;
+        Ok(original.capabilities.ok_or(FsError::NoAttribute)?)
     }
 
     /// Completes the names of an object's extended attributes.
     pub(crate) fn with_capabilities(&self, inode: InodeId, mut names: Vec<Bytes>) -> Result<Vec<Bytes>> {
-        match self.backup.map(|_| self.capabilities(inode)) {
-            Some(Ok(_)) => names.push(Bytes::from_static(CAPABILITIES)),
-            Some(Err(error)) if !error.is(FsError::NoAttribute) => return Err(error),
-            Some(Err(_)) | None => {}
+        if self.backup.is_none() {
+            return Ok(names);
+        }
+        match self.capabilities(inode) {
+            Ok(_) => names.push(Bytes::from_static(CAPABILITIES)),
+            Err(error) if error.is(FsError::NoAttribute) => {}
+            Err(error) => return Err(error),
         }
         Ok(names)
     }

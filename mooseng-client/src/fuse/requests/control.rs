@@ -38,7 +38,8 @@ pub(crate) struct Status {
     /// Those that have not ended.
     pub(crate) in_progress: u64,
     pub(crate) open_files: u64,
-    /// The daemon has the dirty pages written back itself, because `syncfs(2)` would wait for other cells too.
+    /// Whether the daemon itself makes the kernel write back dirty pages. It does so for a sync of one cell, where
+    /// `syncfs(2)` would wait for the other cells too.
     pub(crate) writes_pages_back: bool,
 }
 

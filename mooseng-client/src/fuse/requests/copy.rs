@@ -46,8 +46,11 @@ impl FuseFs {
         let copied = self.client.copy_range((&source, source_offset), (&target, target_offset), length);
         if let Ok(copied @ 1..) = copied {
             let end = target_offset.saturating_add(copied);
+            // If the copy starts past the kernel's end of the file, the kernel zeroes the gap in its last page, which
+            // may hold another client's append. Those bytes are dropped from its cache.
             let in_gap = self.kernel.state(target.inode()).take_bytes_in_gap(target_offset);
             self.coherence().drop_gap(target.inode(), in_gap);
+            // The kernel extends its file as after a write, so the record of its length follows.
             let mut state = self.kernel.state(target.inode());
             state.begin_write(end);
             state.length.end_write(end);
@@ -58,8 +61,11 @@ impl FuseFs {
             self.kernel.invalidate_attributes(target.inode());
             self.client.stale_pages.note(target.inode());
         }
-        if copied.is_ok() && self.client.access_times.record_read(source.inode()) {
-            self.kernel.invalidate_own_change(source.inode());
+        if copied.is_ok() {
+            let has_new_atime = self.client.access_times.record_read(source.inode());
+            if has_new_atime {
+                self.kernel.invalidate_own_change(source.inode());
+            }
         }
         copied
     }
@@ -72,7 +78,8 @@ fn suits_kernel(features: Features, source: &OpenFile, offset: u64, length: u64)
     if features.writes_back && offset.saturating_add(length) > core.file.size() {
         return true;
     }
-    // A small file in the page cache is copied without a read from a chunkserver, but would lose its holes.
+    // The kernel can copy a short range from its page cache without a read from a chunkserver. It would fill holes, so
+    // the file must have none, and it saves nothing if the client has the bytes in memory.
     let may_be_cached = source.at_open().is_none_or(|(_, pages)| pages == Pages::Right);
     let is_dense = core.visible().is_some_and(|attr| attr.allocated().is_none_or(|bytes| bytes >= attr.size));
     length < PIECE_SIZE && may_be_cached && is_dense && !copy::is_in_memory(&core.file, offset, length)

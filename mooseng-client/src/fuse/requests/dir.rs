@@ -162,7 +162,7 @@ impl FuseFs {
             && offset == 0
         {
             // The kernel lists this directory only to find the name of its `.snapshots`, and stops at that entry.
-            let attr = self.client.attrs.getattr_current(snapshots)?.0;
+            let (attr, _) = self.client.attrs.getattr_current(snapshots)?;
             let name = snapshot::DIRECTORY.as_bytes();
             add(&Listed { attr: plus.then_some(attr), ..dot(snapshots, UNLISTED, name, false) });
             self.client.meta_cache.forget_kernel_listing(directory);
@@ -170,10 +170,12 @@ impl FuseFs {
         }
         let offset = if offset == UNLISTED { 0 } else { offset };
         if !self.features.kernel_leases {
-            // The state begins with the first read, so a successor needs no record of the handle.
+            // The state is created at the first read, so the mount's next process needs no record of the handle.
             let dir = self.dirs.get_or_insert(handle, || Mutex::new(OpenDir::new(directory)));
             return self.list_from(&mut dir.lock(), offset, plus, add);
         }
+        // With kernel leases a directory has no handle of its own, so the state is kept by thread. A request that gets
+        // no entry ends the listing.
         let dir = self.listings.get(thread, directory);
         let mut dir = dir.lock();
         let mut has_more = false;
@@ -246,7 +248,8 @@ impl FuseFs {
                 Some(_) => Duration::ZERO,
                 None => ttl,
             };
-            // Until the map has a junction, the directory under it is listed, and a lookup finds the cell.
+            // A junction is listed as the root of its cell. Until the cell map has the junction, the directory under it
+            // is listed, and a lookup finds the cell. `is_junction` is `None` for an entry without attributes.
             let is_junction = attr.map(|attr| attr.flags().has(InodeFlags::JUNCTION));
             let may_cross = is_junction.unwrap_or(entry.kind == FileKind::Directory);
             let root = if may_cross { self.junctions.listed(entry.inode) } else { None };
@@ -302,6 +305,7 @@ impl FuseFs {
             Some(found) => found,
             None => (self.fetch(dir, offsets::cookie(offset), offset, plus)?, 0),
         };
+        // The offset of a page's last entry depends on the next cookie, so that entry is served with the next page.
         while page.is_exhausted(position) {
             let Some(mut last) = page.page.entries.pop() else { break };
             let listed = page.listed;
@@ -330,9 +334,11 @@ impl FuseFs {
         // The kernel's cached listing must be consistent, even if different callers read its pages.
         let has_old_names = self.features.kernel_leases
             && self.client.meta_cache.is_any_changed_since(&[dir.inode], page.listed);
-        let has_attributes =
-            page.is_exhausted(position) || ((page.plus || !plus) && self.is_fresh(&page.requested_at, plus));
-        let is_usable = (has_attributes && !has_old_names) || page.splits_cookie(position);
+        let lacks_attributes = plus && !page.plus;
+        // An exhausted page supplies only its last entry, which goes without attributes.
+        let attributes_suffice =
+            page.is_exhausted(position) || (!lacks_attributes && self.is_fresh(&page.requested_at, plus));
+        let is_usable = (attributes_suffice && !has_old_names) || page.splits_cookie(position);
         is_usable.then_some((page, position))
     }
 

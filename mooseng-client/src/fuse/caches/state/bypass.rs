@@ -61,12 +61,10 @@ impl Bypass {
 
     /// Returns the ranges of the direct writes in flight, up to `length`, if the kernel may have old pages of them.
     pub(crate) fn overtaken(&self, inode: InodeId, length: u64) -> Vec<Range<u64>> {
-        let writing = self
-            .0
-            .get(&inode)
-            .filter(|handles| handles.has_cached)
-            .into_iter()
-            .flat_map(|handles| &handles.writing);
+        let writing = match self.0.get(&inode) {
+            Some(handles) if handles.has_cached => handles.writing.iter(),
+            _ => return Vec::new(),
+        };
         writing.map(|range| range.start..range.end.min(length)).filter(|range| !range.is_empty()).collect()
     }
 

@@ -55,13 +55,16 @@ pub(crate) struct Sent {
 }
 
 impl Sent {
+    /// Returns the state of an object for which no reply is on record.
     pub(super) fn unrecorded(until: Option<Duration>) -> Self {
         Self { last: None, until, access_change: AccessChange::None, is_distrusted: true }
     }
 
+    /// Records a reply that carries these attributes. `reception` is what the kernel does with them.
     pub(super) fn record(&mut self, attr: &Attributes, reception: AttrOutcome, until: Duration) {
         self.access_change = match (reception, self.former_access(attr)) {
             (AttrOutcome::Applies, _) => AccessChange::None,
+            // The permissions are those of the last reply.
             (_, None) => self.access_change,
             (AttrOutcome::NeedsLength, Some(before)) => AccessChange::Unsent { before },
             (AttrOutcome::MayDiscard, Some(_)) => AccessChange::Sent,

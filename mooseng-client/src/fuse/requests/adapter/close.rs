@@ -1,6 +1,7 @@
 //! The close of a descriptor, and the release of its handle.
 //!
-//! Both end locks before they wait for anything, unless an earlier process had the locks and they are not restored yet.
+//! Both release their file locks at once, before they wait for anything. The exception is a cell whose state is still
+//! being restored from an earlier process of the mount. Its locks are released when the request is served.
 
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, OpenFlags, ReplyEmpty, Request};
 
@@ -25,17 +26,20 @@ impl Adapter {
         let mut unlocking = None;
         if !self.0.succession.is_restoring(inode.cell()) {
             unlocking = self.0.lock_users(inode.cell()).map(|users| users.flush(inode, fh, owner));
-            let Some(_) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
+            if self.cell_of_open(ino).is_none() {
+                return self.reject(reply, Errno::ESTALE);
+            }
         }
         self.0.serve(self.on(req, Plain("flush"), Kind::Flush, ino), reply, [], move |fs, call, []| {
             let unlocking = unlocking.unwrap_or_else(|| fs.lock_users.flush(inode, fh, owner));
-            // `and` evaluates its argument in any case, so the unlocking is awaited even if the flush fails. The client
-            // itself repeats the error of a close at the handle's next close or sync.
+            // `and` evaluates its argument in any case, so the unlocking is awaited even if the flush fails.
             let flushed = fs
                 .files
                 .get_unchecked(fh)
                 .and_then(|file| fs.client.flush(&file).map(|()| fs.sparse_files().refresh_blocks(&file)))
                 .and(unlocking.wait());
+            // The client itself repeats the error of a close at the handle's next close or sync. `peek` adds an earlier
+            // error that no program has received.
             empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);
         });
     }

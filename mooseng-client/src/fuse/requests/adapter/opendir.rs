@@ -1,4 +1,5 @@
-//! Opens directories. Without an export this needs no client, or the kernel handles it.
+//! Opens directories. That needs no request to a cell, unless an export squashes the caller: the mount must then check
+//! the permissions itself.
 
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo, ReplyOpen, Request};
 use mooseng_types::Squash;
@@ -12,7 +13,8 @@ use crate::runtime::recording::Operation::Plain;
 impl Adapter {
     pub(super) fn open_directory(&self, req: &Request, ino: INodeNo, reply: ReplyOpen) {
         let ids = self.0.ids(req);
-        // Syncing and unmounting open the root, whatever its mode and without waiting for the masters.
+        // Syncing and unmounting must open the root, whatever its mode and without waiting for the masters. The root is
+        // therefore checked only when it is listed.
         if ids.squash != Squash::None && ino != INodeNo::ROOT {
             return self.0.dispatch(
                 self.on(req, Plain("opendir"), Kind::Query, ino),

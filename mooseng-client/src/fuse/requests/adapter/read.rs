@@ -49,7 +49,7 @@ impl Adapter {
                 Err(error) => return call.fail(error),
             };
             fs.record_read(ino, flags);
-            // A kernel that caches writes knows the length better than we do.
+            // `reply_pages` takes account of the file's length, which a kernel that caches writes knows better itself.
             if fills_pages && !fs.features.writes_back {
                 fs.coherence().reply_pages(call, &file, thread, range, &data);
             } else {
@@ -60,7 +60,8 @@ impl Adapter {
 
     /// Whether a read into the page cache is read-ahead, whose errors the kernel hides from programs.
     fn is_read_ahead(&self, file: INodeNo, range: &Range<u64>, flags: OpenFlags) -> bool {
-        // A kernel that caches writes fills a folio before the mount sees the write.
+        // A kernel that caches writes reads a folio in order to write to it, before the mount sees the write. Any read
+        // through a writable handle may be such a one.
         if self.0.features().writes_back && flags.acc_mode() != OpenAccMode::O_RDONLY {
             return false;
         }

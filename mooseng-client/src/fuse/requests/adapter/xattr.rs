@@ -84,6 +84,7 @@ impl Adapter {
                 return self.reject(reply, Errno::ENODATA);
             }
             let _guard = self.0.dispatcher.begin_request();
+            // The attribute only marks a backup mount, and its value is empty.
             return if size == 0 { reply.size(0) } else { reply.data(&[]) };
         }
         if name == control::UPGRADE {
@@ -173,8 +174,8 @@ impl Adapter {
         );
     }
 
-    /// Describes a control request, and returns the cell that it is limited to. Its object is no inode, so it never
-    /// waits for abandoned changes.
+    /// Describes a control request, and returns the cell that it is limited to. Requests wait for abandoned changes
+    /// of their objects. This one must not, so its object is the number before the cell's root, which no inode has.
     fn control(&self, req: &Request, kind: Kind, ino: INodeNo) -> (calls::Request, Option<CellId>) {
         let before_root = InodeId::from_raw(self.cell(ino).root().raw() - 1);
         let request =
@@ -188,7 +189,7 @@ impl Adapter {
         let _guard = self.0.dispatcher.begin_request();
         // The cursor is the end of the attribute's name, and has the form `RECORDING.FROM`.
         let numbers = str::from_utf8(cursor).ok().and_then(|text| text.split_once('.'));
-        match numbers.and_then(|(recording, from)| recording.parse().ok().zip(from.parse().ok())) {
+        match numbers.and_then(|(recording, from)| Some((recording.parse().ok()?, from.parse().ok()?))) {
             None => reply.error(Errno::ENODATA),
             Some(_) if ino != INodeNo::ROOT || !control::is_operator(req.uid()) => reply.error(Errno::EPERM),
             Some(_) if (size as usize) < VALUE_MAX => reply.error(Errno::ERANGE),
