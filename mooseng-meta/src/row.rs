@@ -60,6 +60,8 @@ impl Row {
         }
     }
 
+    /// Returns the decoded row. As in `dentry` and `chunk`, any other form means that the value is damaged, which
+    /// `decode` then reports.
     pub(crate) fn inode(self, key: &[u8]) -> InodeRow {
         match self.0 {
             Form::Inode(row) => *row,

@@ -1,4 +1,8 @@
 //! Decides when the patches at one position are merged, and which of them (docs/design/patches.md). Pure.
+//!
+//! A write to a shared chunk goes to a *patch*, which stores only the written ranges. Each snapshot can add one, so the
+//! patches of a *position* (a chunk index in a file) form a *stack* over the lowest chunk. A *merge* replaces the
+//! newest patches by one patch, or the whole stack by a whole chunk.
 
 use mooseng_types::allocation::blocks_touching;
 use mooseng_types::{ByteRanges, ChunkIndex, PATCH_RANGES_MAX};
@@ -72,7 +76,7 @@ impl Stack {
         changed * IDLE_RATIO >= self.data_bytes || self.is_wasteful()
     }
 
-    /// Whether a merge should yield this patch instead of a whole chunk.
+    /// Whether a merge should yield this patch instead of a whole chunk. The patch may have at most half of the data.
     pub(crate) fn prefers(&self, merged: &MergedPatch) -> bool {
         !self.is_wasteful() && !merged.ranges.is_empty() && bytes(&merged.ranges) * 2 <= self.data_bytes
     }
@@ -105,6 +109,7 @@ impl Stack {
             above += size;
         }
         let (ratio, count) = best;
+        // A stack with room for further patches is merged that deep only if the ratio has reached `JOIN_RATIO`.
         if self.patches.len() >= PATCHES_MAX || ratio == JOIN_RATIO * STEPS { count } else { 1 }
     }
 

@@ -2,6 +2,9 @@
 //!
 //! A cursor is `1 inode part key` within the objects and `2 key` within the names. It names rows, not before-images, so
 //! it stays valid across merges and on every replica. A shared directory has `0 key` within its entries, and no names.
+//!
+//! A *round* brings a *subscriber* (a mirror, or another member of a shared directory) from the snapshot that it has,
+//! the *base*, to a newer one. A *full* round has no base, and ships everything.
 
 mod shared;
 
@@ -129,7 +132,8 @@ impl Export<'_> {
         self.list_bytes = 0;
     }
 
-    /// Visits the keys of a table that belong to the round, with their values at the snapshot.
+    /// Visits the keys of a table that belong to the round: all keys in a full round, and otherwise the changed ones.
+    /// Each comes with its value at the snapshot, which is `None` if the row did not exist then.
     fn each_listed(
         &mut self,
         table: &[u8],
@@ -157,6 +161,8 @@ impl Export<'_> {
         self.each_listed(b"i", &key::inode(first), |export, key, value| {
             let inode = InodeId::from_raw(key::number_at(key, 1));
             let row = value.map(|value| decode::<InodeRow>(key, &value));
+            // An object without a name is shipped only if it was in the trash. A member of a shared directory gets only
+            // the objects that `ships_to_member` selects.
             let row = row.filter(|row| {
                 row.nlink > 0 || export.tables.cuts().trashed_as_of(export.snapshot, inode).is_some()
             });
@@ -167,6 +173,7 @@ impl Export<'_> {
         if self.member.is_some() { Continue(()) } else { self.names(&[]) }
     }
 
+    /// Exports one object, from the key `from` of its `part` on. `row` is `None` if the round does not ship the object.
     fn object(&mut self, inode: InodeId, row: Option<InodeRow>, (part, from): (u8, &[u8])) -> Flow {
         if part == HEAD {
             self.stop_if_full(|| within(inode, HEAD, &[]))?;
@@ -234,7 +241,8 @@ impl Export<'_> {
                 return Continue(());
             };
             let name = Bytes::copy_from_slice(&key[prefix.len()..]);
-            match (self.add_item(ITEM_BYTES + name.len() + value.len()), self.records.last_mut()) {
+            let has_room = self.add_item(ITEM_BYTES + name.len() + value.len());
+            match (has_room, self.records.last_mut()) {
                 (true, Some(Record::Xattrs { xattrs, .. })) => xattrs.push((name, value)),
                 _ => self
                     .records
@@ -263,7 +271,8 @@ impl Export<'_> {
             if tables.cuts().had_doubtful_holes(snapshot, &row, extent.tag) {
                 extent.holes.clear();
             }
-            match (self.add_item(ITEM_BYTES + HOLE_BYTES * extent.holes.len()), self.records.last_mut()) {
+            let has_room = self.add_item(ITEM_BYTES + HOLE_BYTES * extent.holes.len());
+            match (has_room, self.records.last_mut()) {
                 (true, Some(Record::Extents { extents, .. })) => extents.push(extent),
                 _ => {
                     self.records.push(Record::Extents { object: ObjectId::of(inode), extents: vec![extent] })
@@ -276,6 +285,8 @@ impl Export<'_> {
     fn names(&mut self, from: &[u8]) -> Flow {
         self.each_listed(b"d", from, |export, key, value| {
             export.stop_if_full(|| ExportCursor([&[NAMES], key].concat()))?;
+            // A full round has nothing to say about a name that does not exist. Any other round ships it without a
+            // target, as a removal.
             if value.is_none() && export.base.is_none() {
                 export.spend(SKIP_BYTES);
                 return Continue(());

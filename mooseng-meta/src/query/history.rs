@@ -1,4 +1,7 @@
 //! Lists the history of a tree, with the paths that its objects had at the time.
+//!
+//! Each change is a *record* with a `serial`, its number in the history. A record names only directories and objects,
+//! so a path "at a record" is rebuilt from the present names and from the later records that have changed them.
 
 mod names;
 
@@ -74,10 +77,14 @@ impl MetaState {
     pub fn history(&self, query: &Query<'_>, names: &mut NameCache) -> Page {
         let tables = &self.tables;
         let epoch = self.membership().epoch;
+        // `from` is a log index and an ordinal within that entry. A position from another epoch counts as none, so the
+        // listing starts again at the oldest change.
         let from = query
             .from
             .filter(|position| position.epoch == epoch)
             .map_or((0, 0), |position| (position.index, position.ordinal));
+        // `begins` is the point before which changes may be missing. That is a gap only if the query starts before it,
+        // both in position and in time.
         let gap = tables.history.begins.filter(|(offset, time)| from < *offset && query.since <= *time);
         let next = Position { epoch, index: self.applied_index() + 1, ordinal: 0 };
         let mut page = Page { next, gap_until: gap.map(|(_, time)| time), ..Page::default() };
@@ -108,7 +115,8 @@ struct Lister<'a> {
 }
 
 impl Lister<'_> {
-    /// Returns a record as a change, if the query selects it.
+    /// Returns a record as a change, if the query selects it. `Unfinished` means that the page must end before this
+    /// record, because the request has done enough work.
     fn describe(&mut self, serial: u64, record: &Record) -> Result<Option<Change>, Unfinished> {
         if self.steps >= STEPS_MAX || self.bytes >= PAGE_BYTES {
             return Err(Unfinished);
@@ -183,6 +191,7 @@ impl Lister<'_> {
         let squashed = self.query.view.filter(|view| view.confinement.squash != Squash::None);
         let mut chain = Vec::new();
         let mut at = directory;
+        // Only a client of an export that squashes users needs permission to list a directory.
         while chain.len() <= DEPTH_MAX && squashed.is_none_or(|view| view.check_list(at).is_ok()) {
             self.steps += 1;
             chain.push(at);

@@ -1,4 +1,8 @@
 //! Finds the storage classes of all files and snapshots that hold a chunk, and their goals.
+//!
+//! Before a row changes, its old value, an *image*, is stored in the *table* of the newest snapshot. A snapshot reads
+//! the first image at or after its own number, or else the live row. One reference to a chunk can thus serve a file and
+//! several snapshots, each with another class (docs/design/snapshots.md).
 
 use std::cmp::Reverse;
 
@@ -25,11 +29,13 @@ impl Goals<'_> {
         Some((goals.into_iter().next()?, strictness))
     }
 
-    /// Whether a chunk's goal may depend on more than its file.
+    /// Whether a chunk's goal may depend on more than its file: it is shared, or it belongs to a file that a snapshot
+    /// may show.
     #[must_use]
     #[doc(hidden)]
     pub fn may_have_other_holders(self, row: &ChunkRow) -> bool {
-        row.is_shared() || !(row.is_detached() || self.tables.trees().tree_snapshots().is_empty())
+        let has_snapshots = || !self.tables.trees().tree_snapshots().is_empty();
+        row.is_shared() || (!row.is_detached() && has_snapshots())
     }
 
     /// Returns the classes of up to `limit` of a chunk's references from `cursor` on, and the next cursor. That is
@@ -76,6 +82,7 @@ impl Goals<'_> {
         classes: &HolderClasses,
         now: TimeNs,
     ) -> Vec<(Goal, Strictness)> {
+        // The class that a pin has recorded counts only if no file or snapshot holds the chunk.
         let mut states = Vec::from_iter(classes.states.iter().copied());
         if states.is_empty()
             && let Some(class) = classes.pinned
@@ -100,6 +107,7 @@ impl Goals<'_> {
     fn add_classes(self, holder: Holder, recorded: ClassId, now: TimeNs, found: &mut HolderClasses) {
         let rows = &self.tables.rows;
         let (file, index) = holder.at;
+        // A pin is a holder that users do not see, such as the snapshot of a mirror.
         if holder.table >= Holder::PIN {
             found.pinned = Some(recorded);
             return;
@@ -114,6 +122,8 @@ impl Goals<'_> {
         } else {
             self.tables.shared_chunks().image_before(&key::file_chunk(file, index), last)
         };
+        // Each image of the inode gives the class that some of those snapshots see. The first at or after `last` serves
+        // all the remaining ones, so the live inode then does not count.
         for (table, _) in images.into_iter().filter(|(table, _)| *table > after) {
             let image = rows.row::<TreeImage>(&tree::image(table, &inode)).and_then(|image| image.value);
             let state = image.map(|image| self.state_by_age(&decode(&inode, &image), now));
@@ -123,6 +133,7 @@ impl Goals<'_> {
             }
         }
         found.states.insert(match self.tables.inode(file) {
+            // A file without a name may be in the trash, which has a goal of its own.
             Some(row) if holder.is_live_file() && row.nlink == 0 => {
                 (row.class, self.class_in_use(file, now).map_or(ClassState::Keep, |(_, state)| state))
             }

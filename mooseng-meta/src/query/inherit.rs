@@ -50,17 +50,22 @@ impl<'a> Cells<'a> {
         let own = self.inherited_rows();
         let theirs = root.tables.cells().inherited_rows();
         let deleted = own.keys().filter(|key| !theirs.contains_key(*key));
+        // A deleted row that this cell still uses is not removed, but reduced to what `retained` returns. Once it has
+        // that value, it needs no further change.
         let deleted = deleted.filter(|key| self.retained(key).as_ref() != own.get(*key));
         let changed = theirs.iter().filter(|(key, value)| own.get(*key) != Some(value));
         let rows = deleted.map(|key| (key, None)).chain(changed.map(|(key, value)| (key, Some(value))));
         let mut bytes = 0;
-        rows.map(|(key, value)| InheritedRow { key: key.clone(), value: value.cloned() })
-            .take_while(|row| {
-                let fits = bytes < ENTRY_BYTES_MAX;
-                bytes += row.size();
-                fits
-            })
-            .collect()
+        let mut entry = Vec::new();
+        for (key, value) in rows {
+            if bytes >= ENTRY_BYTES_MAX {
+                break;
+            }
+            let row = InheritedRow { key: key.clone(), value: value.cloned() };
+            bytes += row.size();
+            entry.push(row);
+        }
+        entry
     }
 
     /// Whether this cell has yet to inherit a class. `root` may be an outdated copy of the root cell.

@@ -39,6 +39,7 @@ impl Namespace<'_> {
     /// Returns the directory that holds an object's only name, or `None` if it has several or this is not recorded.
     pub fn directory_of(self, inode: InodeId) -> Result<Option<InodeId>, FsError> {
         let row = self.tables.need(inode)?;
+        // A parent of 0 means that the row records no single directory.
         Ok(Some(row.parent).filter(|parent| row.nlink > 0 && parent.raw() != 0))
     }
 
@@ -84,7 +85,7 @@ impl Namespace<'_> {
         self.tables.inline(inode)
     }
 
-    /// Whether the object is an orphan.
+    /// Whether the object is an orphan: it has lost its last name, or has never had one (`O_TMPFILE`).
     #[must_use]
     pub fn is_orphan(self, inode: InodeId) -> bool {
         self.tables.rows.contains(&key::orphan(inode)) || self.tables.rows.contains(&key::linkable(inode))

@@ -34,7 +34,8 @@ impl Accounts<'_> {
         self.tables.quotas.limits.range(range).map(|(account, _)| *account)
     }
 
-    /// Returns the quotas that limit a file, each with the bytes that it counts of the file.
+    /// Returns the quotas that limit a file, each with the bytes that it counts of the file. None limits a prepaid
+    /// file, which takes over the content of files that are about to be deleted.
     #[must_use]
     #[doc(hidden)]
     pub fn quota_charges(self, inode: InodeId) -> Vec<(Account, u64)> {

@@ -1,4 +1,8 @@
 //! Queries on shared chunks and private copies.
+//!
+//! A *position* is a file and a chunk index. A write to a shared chunk goes to a *patch* over it, and a *private copy*
+//! merges such patches into one that the file may change (docs/design/patches.md). A *stand-in* is the copy that a
+//! snapshot gets of a chunk whose write lease a lapsed session still holds (docs/design/snapshots.md).
 
 use mooseng_types::{ByteRanges, ChunkId, InodeId, TimeNs};
 
@@ -9,7 +13,8 @@ use crate::sharing::{Holder, PendingCopy};
 use crate::tables::SharedChunks;
 
 impl SharedChunks<'_> {
-    /// Returns a position that has a chunk. For a shared one it is the first, and may be one of the past.
+    /// Returns a position that has a chunk. For a shared chunk it is that of the first holder, which may be a
+    /// snapshot's image of a position that has changed since.
     #[must_use]
     #[doc(hidden)]
     pub fn position_of(self, chunk: ChunkId, row: &ChunkRow) -> ExtentId {
@@ -22,10 +27,12 @@ impl SharedChunks<'_> {
     #[doc(hidden)]
     pub fn shown_position(self, chunk: ChunkId, row: &ChunkRow) -> ExtentId {
         let first = self.references(chunk, row.is_shared().into()).pop();
-        first
-            .map_or(row.position(), |(holder, _)| (self.image_of(holder).unwrap_or(holder.at.0), holder.at.1))
+        let Some((holder, _)) = first else { return row.position() };
+        let (file, index) = holder.at;
+        (self.image_of(holder).unwrap_or(file), index)
     }
 
+    /// Returns the inode number of a holder's file in its snapshot; `None` if the holder is not a snapshot's image.
     fn image_of(self, holder: Holder) -> Option<InodeId> {
         self.tables.trees().tree_snapshots().get(&holder.table)?.shown(holder.at.0)
     }
@@ -51,6 +58,7 @@ impl SharedChunks<'_> {
         if tables.shared_chunks().chunk_needs_copy(chunk, &row) {
             return true;
         }
+        // The stack still has room for a patch, but an early merge may be due.
         tables.shared_chunks().is_immutable(chunk, &row)
             && tables.shared_chunks().stack_of(&row).is_due_early(at.1)
             && tables.shared_chunks().idle_patch(at).is_some()
@@ -81,7 +89,8 @@ impl SharedChunks<'_> {
         self.merged_patch(patch).map(|merged| merged.patched)
     }
 
-    /// Returns the chunk at a position if it needs a stand-in, and the ranges to copy unless that is all.
+    /// Returns the chunk at a position if it needs a stand-in, and the ranges to copy, which are `None` for the whole
+    /// chunk.
     #[must_use]
     #[doc(hidden)]
     pub fn stand_in_source(self, at: ExtentId) -> Option<(ChunkId, ChunkRow, Option<ByteRanges>)> {
@@ -90,7 +99,7 @@ impl SharedChunks<'_> {
         Some((chunk, row, ranges))
     }
 
-    /// Returns the stand-in that is being filled for a position.
+    /// Returns the stand-in that is being filled for a position. A stand-in becomes shared once it is complete.
     #[must_use]
     #[doc(hidden)]
     pub fn pending_stand_in(self, at: ExtentId) -> Option<ChunkId> {
@@ -106,7 +115,8 @@ impl SharedChunks<'_> {
         all
     }
 
-    /// Returns the patch for which an id is reserved.
+    /// Returns the patch for whose merge this chunk id is reserved. A merge's result takes the id after that of its
+    /// patch.
     #[must_use]
     #[doc(hidden)]
     pub fn predecessor(self, chunk: ChunkId) -> Option<ChunkId> {

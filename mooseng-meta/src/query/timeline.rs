@@ -8,7 +8,8 @@ use crate::state::MetaState;
 use crate::tables::Timelines;
 use crate::timeline::{ID_KINDS, ISSUED_MAX, Mark, PolicyRows, Timeline};
 
-/// The counters that every cell has. The others matter only in the root cell, or change only with the timeline.
+/// The number of id counters, at the start of a mark's `issued`, that every cell has. The others matter only in the
+/// root cell, or change only with the timeline.
 const CELL_ID_KINDS: usize = 3;
 
 impl<'a> Timelines<'a> {
@@ -44,8 +45,8 @@ impl<'a> Timelines<'a> {
             .is_some_and(|Number(number)| number == self.timeline().restore.number)
     }
 
-    /// Returns up to `limit` files after `after` that a lost history has changed, each with whether the latest restore
-    /// has lost it.
+    /// Returns up to `limit` files after `after` that a lost history has changed. The flag is true if that history was
+    /// lost by the latest restore, and false if by an earlier one.
     #[must_use]
     #[doc(hidden)]
     pub fn changed_files(self, after: InodeId, limit: usize) -> Vec<(InodeId, bool)> {
@@ -105,6 +106,7 @@ impl MetaState {
     /// the counters to exceed if that proves a new rollback. The state must include every committed entry.
     #[must_use]
     pub fn rollback_shown_by(&self, mut mark: Mark, highest: ChunkId) -> Option<Mark> {
+        // A stored chunk proves that its id was issued, even if the mark is older.
         let [_, next_chunk, ..] = &mut mark.issued;
         *next_chunk = (highest.count() + 1).min(ISSUED_MAX[1]).max(*next_chunk);
         let kinds = if self.cell() == CellId::ROOT { ID_KINDS } else { CELL_ID_KINDS };
@@ -120,7 +122,8 @@ impl MetaState {
         (is_ahead || has_diverged || was_skipped).then_some(mark)
     }
 
-    /// Whether an unconfirmed restore may have lost the policy with this epoch and number.
+    /// Whether an unconfirmed restore may have lost the policy with this epoch and number. Such a policy is newer than
+    /// the one in the backup (`known_policy`), and older than the one that the restore has made (`own_policy`).
     #[must_use]
     pub fn may_lack_policy(&self, epoch: u64, number: u64) -> bool {
         let Timeline { holds_deletions, restore, .. } = self.tables.timeline;
@@ -138,6 +141,7 @@ impl MetaState {
 
     /// Whether a mark lies on the history of this state.
     fn has_passed(&self, mark: &Mark) -> bool {
+        // The mark's timeline ends where the next one begins, or after the last applied entry if it is the current one.
         let end = || {
             self.timelines()
                 .timeline_at(mark.timeline + 1)

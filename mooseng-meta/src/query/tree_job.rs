@@ -45,7 +45,9 @@ impl<'a> Trees<'a> {
             self.tables.accounts().ancestors(directory).find_map(|root| self.snapshot_named(root, name))?;
         match snapshot.wanted.root == directory {
             true => snapshot.shown(directory),
-            // The rows of a directory that was moved in later also appear in the snapshot, with the time of that move.
+            // A directory that was moved into the tree after the snapshot can also be read through it, but has the
+            // ctime of that move. The directory therefore counts only if neither it nor an ancestor below the root is
+            // newer than the snapshot.
             false => self.tables.rows.file_in(number, directory).filter(|shown| {
                 let mut below_root = self
                     .tables
@@ -90,19 +92,20 @@ impl<'a> Trees<'a> {
     pub fn quota_in_way_of_restore(self, source: InodeId, now: TimeNs) -> Option<InodeId> {
         let tables = self.tables;
         let (number, root) = tables.rows.trees.original(source)?;
-        let above = tables.accounts().quotas_around(root);
-        let mut is_below = tables.trees().within(source);
-        let mut is_in_tree = tables.trees().within(root);
+        let enclosing = tables.accounts().quotas_around(root);
+        let mut is_in_source = tables.trees().within(source);
+        let mut is_in_live_tree = tables.trees().within(root);
         tables.quotas.limits.keys().find_map(|&account| {
             let Account::Directory(directory) = account else { return None };
             let snapshot = &tables.rows.trees.snapshots[&number];
-            // A quota at or above the root sees the whole tree replaced. One inside the tree sees only its own
-            // directory replaced.
-            let sides = match above.contains(&account) {
+            // `sides` is a live directory and the snapshot's directory that replaces it. A quota at or above the root
+            // sees the whole tree replaced. One inside the tree sees only its own directory replaced, and any other is
+            // unaffected.
+            let sides = match enclosing.contains(&account) {
                 true => (root, source),
                 false => (
                     directory,
-                    snapshot.shown(directory).filter(|inode| is_below(*inode) && is_in_tree(directory))?,
+                    snapshot.shown(directory).filter(|inode| is_in_source(*inode) && is_in_live_tree(directory))?,
                 ),
             };
             (!tables.trees().has_room_for_restore(directory, sides, now)).then_some(directory)

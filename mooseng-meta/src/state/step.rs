@@ -22,6 +22,7 @@ pub(crate) struct Step {
     digest: RollingHash,
     counters: Counters,
     format_version: FormatVersion,
+    /// The length of the list of touched inodes. The command's own follow it.
     touched_inodes: usize,
 }
 
@@ -79,8 +80,8 @@ impl Step {
     }
 }
 
-/// Whether a command may have created `lost+found`, or dropped a file's privileges, before it was refused. These
-/// preparations are the only changes that a refused command may leave.
+/// Whether a command may have created `lost+found`, or dropped a file's privileges for a squashed session (one with an
+/// `actor`), before it was refused. These preparations are the only changes that a refused command may leave.
 fn has_preparation(tables: &Tables, changed: &[InodeId]) -> bool {
     let changed_lost_found = !changed.is_empty()
         && matches!(lost_found::find(tables), Ok(Some(directory)) if changed.contains(&directory));
@@ -116,6 +117,7 @@ fn validate_change(
 ) -> Result<(), Violation> {
     let old = &prior.row;
     invariant!(old.committed <= new.committed && old.granted <= new.granted, "a version of {chunk} fell");
+    // Under the same granted version, the lease must be the one that the chunk had. A higher version is a new grant.
     if new.lease.is_some() && new.granted == old.granted {
         invariant!(new.lease == old.lease, "a new lease of {chunk} has an old version");
         // Earlier format versions let repair remove a copy under a lease.
@@ -128,7 +130,8 @@ fn validate_change(
         new.layout.code() == old.layout.code() || new.committed > old.committed,
         "the code of {chunk} changed under one version"
     );
-    // A detached chunk is committed on the servers that have it, and repair adds the rest.
+    // A layout that survived the loss of a region must not change into one that does not. A detached chunk is exempt:
+    // it is committed on the servers that have it, and repair adds the rest.
     if new.layout != old.layout && !old.is_detached() && tables.goals().survives(&old.layout) {
         validate_regions(tables, chunk, new)?;
     }

@@ -1,4 +1,7 @@
 //! The snapshots of a cell, in memory, with their indexes.
+//!
+//! A snapshot is known by its number, and newer ones have higher numbers. Its *root* is the directory of which it was
+//! taken. An object's *cover* is the set of snapshots that may contain it: for each root, those up to some number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -137,8 +140,10 @@ impl Catalog {
     pub(crate) fn original(&self, shown: InodeId) -> Option<(u64, InodeId)> {
         let page = shown.count().checked_sub(FIRST_COUNT)? >> PAGE_BITS;
         let (first, number) = self.by_page.range(..=page).next_back()?;
-        let real = self.snapshots[number].pages.get(usize::try_from(page - first).ok()?)?;
-        let original = InodeId::from_raw(real << PAGE_BITS | shown.raw() & PAGE_MASK);
+        // A snapshot has consecutive pages, and lists the page of original inode numbers for which each stands. The
+        // offset within the page is the same in both.
+        let original_page = self.snapshots[number].pages.get(usize::try_from(page - first).ok()?)?;
+        let original = InodeId::from_raw(original_page << PAGE_BITS | shown.raw() & PAGE_MASK);
         (original.cell() == shown.cell()).then_some((*number, original))
     }
 
@@ -166,6 +171,7 @@ impl Catalog {
         // A gap is sought at the starting page and directly after each later snapshot, first from `next`, then from the
         // beginning.
         let from = |first: u64| std::iter::once(first).chain(self.by_page.range(first..).map(end_of));
+        // The pages are free if the last snapshot that begins before their end also ends before their start.
         from(next).chain(from(PAGES.start)).find(|first| {
             first + count <= PAGES.end
                 && self.by_page.range(..first + count).next_back().is_none_or(|entry| end_of(entry) <= *first)
