@@ -67,7 +67,7 @@ pub fn code(data_parts: u32, parity_parts: u32) -> Result<Code, BadMessage> {
     code.ok_or(BadMessage { field: "data_parts" })
 }
 
-/// Decodes byte ranges of a chunk.
+/// Decodes byte ranges of a chunk. They must ascend, and may be neither empty nor adjacent.
 pub fn ranges(list: &[pb::ByteRange]) -> Result<ByteRanges, BadMessage> {
     let mut ranges = ByteRanges::new();
     let mut end = 0;

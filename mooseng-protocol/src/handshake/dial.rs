@@ -62,6 +62,7 @@ impl Dial {
             // Another process may have renewed the file.
             drop(node.reload());
         }
+        // Plaintext comes first only if TLS is known to be off, and the caller wants no certificate, which needs TLS.
         let is_off = caller.node().is_some_and(|node| node.mode() == Some(pb::TlsMode::Off));
         let attempt = if has_certificate() {
             Attempt::Certificate
@@ -87,7 +88,7 @@ impl Dial {
 
     /// Verifies the server after the TLS handshake, for a protocol without a Hello.
     pub(crate) fn verify_server(&self, socket: &Socket) -> Result<(), CallError> {
-        let Some((node, session)) = self.caller.node().zip(socket.tls()) else { return Ok(()) };
+        let (Some(node), Some(session)) = (self.caller.node(), socket.tls()) else { return Ok(()) };
         let verified = node.verify_server(&session.peer_certificates, self.caller.server, tls::now());
         verified.map(drop).map_err(|refusal| untrusted(socket, &refusal))
     }
@@ -177,8 +178,9 @@ impl Dial {
         Ok(admitted)
     }
 
-    /// Whether the server may change this node's certificate and policy. A shared client or admin key proves only that
-    /// the server is one of its holders, which is enough for the first trust anchors alone.
+    /// Whether the server may change this node's certificate and policy. It must be a master, and have a verified
+    /// certificate or have proved the cluster key. A shared client or admin key proves only that the server is one of
+    /// its holders, which is enough only for a node that has no trust anchors yet.
     fn may_adopt(&self, node: &NodeTls, is_verified: bool, reply: &pb::HelloReply) -> bool {
         // An administrator needs trust anchors only if it is issued a certificate. Without one it adopts none, because
         // they would make it refuse the master on which it must replace an expired CA.
@@ -187,6 +189,7 @@ impl Dial {
         }
         let has_anchors =
             node.is_pinned() || node.policy().is_some_and(|policy| !policy.message().authorities.is_empty());
+        // Only masters and chunkservers authenticate with the cluster key.
         let proved_server_key = matches!(self.caller.hello.role(), pb::Role::Master | pb::Role::Chunkserver);
         self.caller.server == Role::Master && (is_verified || !has_anchors || proved_server_key)
     }
@@ -211,13 +214,15 @@ impl Dial {
             {
                 self.caller.key.as_ref().map(|_| Attempt::Key)
             }
+            // Without a channel, the TLS handshake itself has failed, perhaps because the server's release has no TLS.
             (Attempt::Key, CallError::Transport(error)) if self.channel.is_none() && speaks_no_tls(error) => {
                 may_use_plaintext(&self.caller).then_some(Attempt::Plaintext)
             }
             _ => None,
         };
         self.tried.push(self.attempt);
-        self.attempt = next.filter(|next| !self.tried.contains(next)).ok_or(error)?;
+        let Some(untried) = next.filter(|next| !self.tried.contains(next)) else { return Err(error) };
+        self.attempt = untried;
         Ok(())
     }
 }

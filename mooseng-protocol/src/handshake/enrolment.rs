@@ -70,6 +70,7 @@ impl Registrar {
         let host = if is_server { request.host.clone() } else { String::new() };
         let request =
             Request::parse(&pb::CertificateRequest { host, ..request.clone() }).map_err(rejected)?;
+        // A renewal keeps the subject of the presented certificate. A caller with a shared key gets a new subject.
         let subject = match &admitted.peer.certificate {
             Some(presented) if presented.node == request.node() => presented.subject.clone(),
             Some(_) => {
@@ -94,6 +95,7 @@ impl Registrar {
     pub fn renew_own(&self, node: &NodeTls, name: &str, host: &str, now: TimeNs) -> Result<bool, PkiError> {
         let Some(authority) = self.trusted_authority(node) else { return Ok(false) };
         node.expect_host(host);
+        // A certificate is due if it is missing, old, not valid yet, from a former CA, or for another host.
         let is_due = node.identity().is_none_or(|own| {
             // The first CA of a policy is the one that issues new certificates.
             let is_first =

@@ -39,6 +39,7 @@ impl Verifier<'_> {
         kind: u16,
         body: &Bytes,
     ) -> Result<HandshakeStep, CallError> {
+        // This process relays gRPC calls to itself without TLS, so their Hello precedes the check of the transport.
         if socket.tls().is_none()
             && let Some(step) = acceptor.receive_relayed(kind, body)
         {
@@ -67,6 +68,7 @@ impl Verifier<'_> {
         self.endpoint.policy_seen(hello.policy);
         let mut peer = proven.peer();
         if let Err(refusal) = node.admit(&peer) {
+            // A newer policy may admit the caller, so a server that is behind reports an error that is not final.
             if !is_behind {
                 return Err(refusal.into());
             }
@@ -80,7 +82,9 @@ impl Verifier<'_> {
         };
         // If this server's policy is behind the caller's, the connection stays encrypted, since the newer one may
         // require it.
-        peer.encrypted &= is_behind || !is_plaintext;
+        if is_plaintext && !is_behind {
+            peer.encrypted = false;
+        }
         Ok(Admitted { peer, agreed, is_outgoing: false, policy })
     }
 }

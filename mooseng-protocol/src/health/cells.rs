@@ -69,6 +69,7 @@ pub fn add_reports(
     }
 }
 
+/// Returns the findings of every cell but the root cell, which is cell 0. Each message begins with its cell.
 pub(super) fn cells(map: &pb::CellMap) -> Vec<Finding> {
     let named = |cell: &pb::CellInfo| {
         let id = cell.cell;
@@ -101,8 +102,8 @@ fn sole_voter(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Finding> {
     if voters.next().is_some() {
         return None;
     }
-    let mut all = map.cells.iter().filter(|cell| cell.cell == 0).flat_map(|root| &root.masters);
-    let other = all.find(|master| {
+    let mut all_masters = map.cells.iter().filter(|cell| cell.cell == 0).flat_map(|root| &root.masters);
+    let other = all_masters.find(|master| {
         master.number != sole.number && (cell.region.is_empty() || master.region == cell.region)
     })?;
     let message = format!("only {} votes since its recovery, although {} could", sole.name, other.name);
@@ -126,6 +127,7 @@ fn problems(cell: &pb::CellInfo) -> Vec<Finding> {
         let message = format!("no leader has reported{since}; its voters are {}", voters.join(", "));
         return vec![Finding::new("CELL_NO_LEADER", Severity::Error, message)];
     }
+    // How many more voters may fail before the majority is lost.
     let spare = (voters.len() - missing_voters(cell).count()).saturating_sub(voters.len() / 2 + 1);
     let down = missing_voters(cell).map(|master| {
         let message = format!("{} is unreachable; the quorum tolerates {spare} more failures", master.name);

@@ -3,7 +3,7 @@
 use super::{Finding, Severity};
 use crate::pb::{self, ChunkCondition};
 
-/// The chunk conditions that are problems, and how each is reported after the count.
+/// The chunk conditions that are problems, each with its finding's id, its severity, and the text after "N chunks".
 const CHUNKS: [(ChunkCondition, &str, Severity, &str); 4] = [
     (ChunkCondition::Missing, "CHUNKS_MISSING", Severity::Error, "are unreadable: no copy is available"),
     (ChunkCondition::Endangered, "CHUNKS_ENDANGERED", Severity::Error, "have one copy left"),
@@ -93,6 +93,7 @@ fn quota(status: &pb::QuotaStatus) -> Finding {
 /// Checks one class. Unused classes are ignored.
 pub(super) fn class(status: &pb::ClassStatus) -> Vec<Finding> {
     let name = status.class.as_ref().map_or("", |class| class.name.as_str());
+    // A fit tells whether the online servers can meet the goal of one state of the class.
     let missed = status.fits.iter().filter(|fit| !fit.is_met && status.objects != Some(0));
     let finding = |fit: &pb::ClassFit| {
         let message = format!(

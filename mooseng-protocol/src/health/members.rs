@@ -37,13 +37,18 @@ impl<'a> Member<'a> {
     /// Returns the oldest of its recovery points; `None` if it lacks one, or has no peer.
     #[must_use]
     pub fn recovery_point_age_ms(&self) -> Option<u64> {
-        self.peers().map(|peer| peer.recovery_point_age_ms()).collect::<Option<Vec<_>>>()?.into_iter().max()
+        let mut oldest_ms: Option<u64> = None;
+        for peer in self.peers() {
+            let age_ms = peer.recovery_point_age_ms()?;
+            oldest_ms = oldest_ms.max(Some(age_ms));
+        }
+        oldest_ms
     }
 
     /// Returns the worst [state](Mirror::state) of its replication from any peer.
     #[must_use]
     pub fn state(&self) -> &'static str {
-        let alone =
+        let without_peers =
             leading_report(self.cell).map_or("unknown", |_| super::Completeness::of(self.cell).state());
         // The list runs from best to worst, and any other state is worse than all of them.
         let rank = |state: &&str| {
@@ -52,7 +57,7 @@ impl<'a> Member<'a> {
                 .position(|known| known == state)
                 .unwrap_or(usize::MAX)
         };
-        self.peers().map(|peer| peer.state()).max_by_key(rank).unwrap_or(alone)
+        self.peers().map(|peer| peer.state()).max_by_key(rank).unwrap_or(without_peers)
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
@@ -87,11 +92,11 @@ impl<'a> Member<'a> {
         let count = |cell: &pb::CellInfo| Some(leading_report(cell)?.shared.as_ref()?.conflicts);
         let members = self.map.cells.iter().filter(|cell| cell.junction == self.cell.junction);
         // Of equal maxima, `max_by_key` returns the last, which after `rev` is the first member.
-        let most = members
-            .rev()
-            .max_by_key(|member| count(member))
-            .filter(|member| member.cell == self.cell.cell)?;
-        let message = match count(most)? {
+        let reporter = members.rev().max_by_key(|member| count(member))?;
+        if reporter.cell != self.cell.cell {
+            return None;
+        }
+        let message = match count(reporter)? {
             0 => return None,
             1 => "1 path has concurrent versions".to_owned(),
             paths => format!("{paths} paths have concurrent versions"),

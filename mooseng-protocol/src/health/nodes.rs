@@ -30,7 +30,7 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
         if is_down(master) {
             let quorum = spare.map_or("is lost".into(), |spare| format!("tolerates {spare} more failures"));
             let message = format!("{name} at {address} is unreachable; the quorum {quorum}");
-            found.push(Finding::new("MASTER_DOWN", Severity::error_if(spare.unwrap_or(0) == 0), message));
+            found.push(Finding::new("MASTER_DOWN", Severity::error_if(matches!(spare, None | Some(0))), message));
         } else if master.lag_ms > LAG_MAX_MS {
             let message = format!("{name} is at least {}s behind the leader", master.lag_ms / 1000);
             found.push(Finding::warning("MASTER_LAGGING", message));
@@ -54,6 +54,8 @@ fn storage(master: &pb::MasterStatus) -> Vec<Finding> {
         0 => format!("the metadata disk of {name} is short of space"),
         _ => format!("the metadata disk of {name} has {} of {} MiB free", free >> 20, total >> 20),
     };
+    // A master reports its reserve, the free space that it needs, only while it is close to that. It then always gets a
+    // finding: an error if its disk is full or nearly so, and otherwise a warning.
     if reserve_bytes > 0 {
         severity = Some(Severity::error_if(is_full || severity == Some(Severity::Error)));
         message = format!("{message}; its reserve is {} MiB", reserve_bytes >> 20);
@@ -65,7 +67,8 @@ fn storage(master: &pb::MasterStatus) -> Vec<Finding> {
     damaged.chain(severity.map(|severity| Finding::new("METADATA_DISK_FULL", severity, message))).collect()
 }
 
-/// Judges a metadata disk by both share and amount, so that neither a small nor a large disk warns without need.
+/// Judges a metadata disk by both share and amount, so that neither a small nor a large disk warns without need. Free
+/// space below both 10 % and 5 GiB is a warning, and below both 5 % and 512 MiB an error.
 fn disk_severity(total_bytes: u64, free_bytes: u64) -> Option<Severity> {
     let is_error = free_bytes < (total_bytes / 20).min(512 << 20);
     (free_bytes < (total_bytes / 10).min(5 << 30)).then_some(Severity::error_if(is_error))

@@ -147,6 +147,7 @@ impl JoinToken {
         if digits.len() != SECRET_DIGITS || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return None;
         }
+        // `digits` has 2 digits for the roles, 32 for the secret and 4 for the checksum.
         let token = Self {
             id: u64::from_str_radix(id, 16).ok()?,
             roles: Roles::from_bits(u32::from_str_radix(&digits[..2], 16).ok()?)?,

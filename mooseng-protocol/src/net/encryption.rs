@@ -92,6 +92,7 @@ impl Encryption {
     pub(super) fn handshake(&self, socket: BorrowedFd<'_>) -> io::Result<bool> {
         let mut slot = self.negotiation.lock();
         let Some(negotiation) = slot.take() else {
+            // The handshake ended earlier. If it failed, so does `channel`.
             return self.channel().map(|_| true);
         };
         match negotiation.advance(socket)? {
@@ -215,7 +216,7 @@ impl Channel {
     }
 }
 
-/// Logs each time that the count doubles.
+/// Counts an altered record. It logs only each time that the count doubles, which bounds the size of the log.
 fn count_bad_record(socket: BorrowedFd<'_>, alert: AlertDescription) {
     let count = BAD_RECORDS.fetch_add(1, Ordering::Relaxed) + 1;
     if count.is_power_of_two() {

@@ -163,6 +163,7 @@ impl Socket {
                 true
             } else {
                 let is_ready = self.wait_for(event, left.min(slice))?;
+                // If at most one slice was left, the time is up anyway, and `keep_waiting` is not asked.
                 !is_ready && left > slice && !keep_waiting()
             };
             if gives_up {
@@ -309,7 +310,9 @@ impl Socket {
 
     /// Shuts down one or both directions, waking threads blocked on them.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
-        if let (Shutdown::Write, Ok(Some(channel))) = (how, self.encrypted()) {
+        if how == Shutdown::Write
+            && let Ok(Some(channel)) = self.encrypted()
+        {
             channel.send_alert(self.as_fd(), AlertDescription::CloseNotify);
         }
         self.tcp.shutdown(how)
@@ -348,10 +351,11 @@ impl Socket {
             // `poll_input` moves what the kernel has received into the TLS buffer, to see whether a record is complete.
             let is_ready = |place: &usize| {
                 let socket = sockets[*place];
-                socket.has_buffered()
-                    || reported > 0 && !polled[*place].revents().is_empty() && socket.poll_input()
+                let is_reported = reported > 0 && !polled[*place].revents().is_empty();
+                socket.has_buffered() || (is_reported && socket.poll_input())
             };
             let ready: Vec<_> = (0..sockets.len()).filter(is_ready).collect();
+            // The wait goes on only if the kernel has reported sockets that had nothing but incomplete records.
             if !ready.is_empty() || reported == 0 || left.is_zero() {
                 return Ok(ready);
             }

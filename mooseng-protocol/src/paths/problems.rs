@@ -1,4 +1,7 @@
 //! Derives the problems that a node reports to the masters from its probes and lookups. Pure.
+//!
+//! A server is known by its *first* address, and may have others, such as one on a storage network. A *path* is one
+//! socket address to which such an address resolves.
 
 use std::time::Duration;
 
@@ -50,6 +53,7 @@ impl PathTable {
         for (kind, address) in self.addresses(first) {
             let of_address = paths.iter().filter(|path| path.address == address);
             let results = of_address.filter_map(|path| called.diagnosis.get(&path.socket).copied());
+            // An address is usable if any of its paths is. Without a probed path, it has the fault of its name lookup.
             let fault = match results.max_by_key(|fault| fault.is_usable()) {
                 Some(fault) => fault,
                 None => resolver.known(&address, Duration::MAX, now).fault(),
@@ -63,13 +67,15 @@ impl PathTable {
             }
         }
         let has = |fault: PathFault| faults.iter().any(|(_, found)| found.fault() == fault);
-        let storage = faults.first().filter(|(kind, _)| *kind == AddressKind::Storage);
+        let storage_fault = faults.first().filter(|(kind, _)| *kind == AddressKind::Storage);
         // If the probes have found nothing to report, the lookup of a name may still be failing.
         let Some(began) = called.faulty_since else {
-            let address = storage.map_or(used?, |(_, storage)| storage.address.clone());
+            let used = used?;
+            let address = storage_fault.map_or(used, |(_, storage)| storage.address.clone());
             return name_problem(first, &address, resolver, Duration::MAX, now);
         };
-        let kind = if used.is_some() && storage.is_some_and(|(_, storage)| !storage.fault().is_usable()) {
+        let is_storage_unusable = storage_fault.is_some_and(|(_, storage)| !storage.fault().is_usable());
+        let kind = if used.is_some() && is_storage_unusable {
             PathProblemKind::StorageDown
         } else if has(PathFault::NeedsSmallSegments) || has(PathFault::Stalls) {
             PathProblemKind::LargePackets
@@ -89,6 +95,8 @@ impl PathTable {
     }
 }
 
+/// Returns a problem if the name in `address`, an address of the server `first`, has been failing to resolve for long
+/// enough.
 fn name_problem(
     first: &str,
     address: &str,

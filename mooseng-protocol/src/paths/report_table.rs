@@ -38,6 +38,7 @@ struct ListedServer {
     addresses: ServerAddresses,
     /// The version in which it appeared, changed or returned.
     version: u64,
+    /// The first and the last of its uninterrupted series of exchanges.
     heard_since: Duration,
     heard: Duration,
 }
@@ -110,6 +111,7 @@ impl ReportTable {
         ExchangePathsReply { version: self.version, servers }
     }
 
+    /// Notes that a server was heard. If it is new, has changed or had fallen silent, it gets a new version.
     fn list(&mut self, addresses: ServerAddresses, now: Duration) {
         if let Some(listed) = self.servers.get_mut(&addresses.first)
             && listed.addresses == addresses
@@ -153,6 +155,7 @@ impl ReportTable {
         // The report states both times as ages, which count back from its arrival.
         let began = arrived.saturating_sub(Duration::from_millis(problem.began_ms));
         let confirmed = arrived.saturating_sub(Duration::from_millis(problem.confirmed_ms));
+        // `overlap` is the time during which the path failed although this master heard the server.
         let overlap = confirmed.min(listed.heard).saturating_sub(began.max(listed.heard_since));
         if overlap < EVIDENCE_MIN || !is_recent(listed.heard, now) {
             return None;
@@ -169,8 +172,9 @@ fn is_recent(time: Duration, now: Duration) -> bool {
     now.saturating_sub(time) < SILENCE_MAX
 }
 
-/// Returns the socket address that a server's host name presumably stands for. The source of its connection is current
-/// even while no name server answers.
+/// Returns the socket address that a server's host name presumably stands for; empty if its first address has no host
+/// name. The source of its connection is used, since that is current even while no name server answers. A loopback
+/// source is useless to other nodes, so the server's own statement then applies.
 fn seen_at(server: &ServerAddresses, source: Option<IpAddr>) -> String {
     let Ok(first) = Address::parse(&server.first, 0) else { return String::new() };
     match source.map(|source| source.to_canonical()) {

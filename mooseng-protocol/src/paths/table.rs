@@ -1,4 +1,7 @@
 //! The servers that a node calls: their addresses, which of them work, and when to test them. Pure.
+//!
+//! A *path* is one socket address to which an address of a server resolves, and a *probe* tests all paths to one
+//! server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -51,7 +54,9 @@ pub(super) struct CalledServer {
     pub(super) diagnosis: Diagnosis,
     /// The sockets to which attempts to connect have failed since that probe.
     avoided: BTreeSet<SocketAddr>,
+    /// When it last had a connection or an attempt.
     used: Duration,
+    /// When the last probe ended; `None` before the first.
     pub(super) probed: Option<Duration>,
     /// When the next probe is due; `None` if none is wanted. Beginning a probe clears it.
     probe_due: Option<Duration>,
@@ -98,6 +103,7 @@ impl PathTable {
     pub fn learn(&mut self, servers: Vec<ServerAddresses>, now: Duration) {
         for server in servers {
             let has_further = !server.storage.is_empty() || !server.others.is_empty();
+            // A server that was not listed was known by its first address alone, so only further addresses are news.
             let has_changed = self.server(&server.first).map_or(has_further, |known| *known != server);
             if has_changed && let Some(called) = self.called.get_mut(&server.first) {
                 called.want_probe(now);
@@ -232,7 +238,9 @@ impl PathTable {
         if wanted.name == name {
             return false;
         }
-        // A new server at the first address is the wanted one, even before the masters have stated its name.
+        // The names differ. At any address but the first, that proves another server. At the first address, a new
+        // server is the wanted one, even before the masters have stated its name. The exception is a host name that has
+        // led to a server which is listed under another address.
         let is_first = path.kind == AddressKind::First;
         let is_literal = first.parse::<SocketAddr>().is_ok();
         let is_elsewhere =
@@ -262,6 +270,8 @@ impl PathTable {
         let Some(called) = self.called.get_mut(first) else { return };
         let fault_of = |path: &Path| diagnosis.get(&path.socket).copied().unwrap_or(PathFault::NoAnswer);
         let best = paths.iter().find(|path| fault_of(path).is_usable());
+        // The masters must hear of it if no path works, if the best one has a fault, or if it bypasses the storage
+        // network.
         let is_faulty = best.is_none_or(|best| {
             fault_of(best) != PathFault::None || (prefers_storage && best.kind != AddressKind::Storage)
         });

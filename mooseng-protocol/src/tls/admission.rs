@@ -67,7 +67,11 @@ fn admit_certificate(policy: &Policy, identity: &Identity, address: Option<IpAdd
     }
     // Export 0 means that the certificate is not confined to an export.
     let export = identity.subject.export;
-    if export != 0 && !policy.export(export).ok_or(Refusal::UnknownExport(export))?.allows(address) {
+    if export == 0 {
+        return Ok(());
+    }
+    let rule = policy.export(export).ok_or(Refusal::UnknownExport(export))?;
+    if !rule.allows(address) {
         return Err(Refusal::Network(address.map(|address| address.to_canonical())));
     }
     Ok(())
@@ -89,7 +93,8 @@ pub fn readmit(
     accept_revoked_keys: bool,
 ) -> Result<(), Refusal> {
     admit(policy, peer, accept_revoked_keys)?;
-    if peer.tls && !peer.encrypted && policy.is_some() && !continues_in_plaintext(policy, own_region, peer) {
+    let has_dropped_tls = peer.tls && !peer.encrypted;
+    if has_dropped_tls && policy.is_some() && !continues_in_plaintext(policy, own_region, peer) {
         return Err(Refusal::MustEncrypt);
     }
     Ok(())

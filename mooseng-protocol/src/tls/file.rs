@@ -83,7 +83,8 @@ impl IdentityFile {
         blocks.extend(self.chain.iter().map(|der| (pem::CERTIFICATE, &der[..])));
         blocks.extend(policy.as_deref().map(|policy| (POLICY, policy)));
         blocks.extend(self.token_key.as_ref().map(|key| (TOKEN_KEY, &key.derived()[..])));
-        // Allocated once, so that growing leaves no copy of the key behind.
+        // The text is allocated once, so that growing leaves no copy of the key behind. A block takes less than twice
+        // its content in base64, and less than 100 bytes for its BEGIN and END lines.
         let size = blocks.iter().map(|(_, content)| 2 * content.len() + 100).sum();
         let mut text = Zeroizing::new(String::with_capacity(size));
         for (label, content) in blocks {
@@ -137,6 +138,7 @@ fn in_file(path: &Path, problem: impl Into<String>) -> PkiError {
     PkiError::File { path: path.to_owned(), problem: problem.into() }
 }
 
+/// Writes a temporary file beside the target, syncs it, renames it over the target, and syncs the directory.
 fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), PkiError> {
     // A symbolic link stays, and its target is replaced.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());

@@ -78,7 +78,9 @@ impl Identity {
     /// Whether the certificate is not valid yet, as when it was issued while the clock was ahead.
     #[must_use]
     pub fn is_premature(&self, now: TimeNs) -> bool {
-        now.timespec().0 < self.issued.timespec().0 - CLOCK_SKEW_S
+        let (now_s, _) = now.timespec();
+        let (issued_s, _) = self.issued.timespec();
+        now_s < issued_s - CLOCK_SKEW_S
     }
 
     fn after_thirds(&self, thirds: i64) -> TimeNs {

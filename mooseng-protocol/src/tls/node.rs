@@ -82,7 +82,8 @@ pub struct NodeTls {
     /// while the identity file lacks a change, because writing it has failed.
     changing: Mutex<bool>,
     subscribers: Mutex<Vec<Subscriber>>,
-    /// The certificate with which the node started, if that is for another host.
+    /// Set by `expect_host`: the certificate with which the node started if that is for another host, and otherwise
+    /// `None`.
     misnamed: OnceLock<Option<Chain>>,
 }
 
@@ -235,6 +236,7 @@ impl NodeTls {
 
     /// Sets the cluster that peers must belong to. The default is that of the node's certificate.
     pub fn set_cluster(&self, cluster: ClusterId) {
+        // The edit returns whether the cluster has changed. It never fails and nothing is stored, so there is no error.
         let set = |state: &mut State| Ok(state.trust.cluster.replace(cluster) != Some(cluster));
         self.change(false, set).ok();
     }
@@ -271,7 +273,7 @@ impl NodeTls {
         store: bool,
         edit: impl FnOnce(&mut State) -> Result<bool, PkiError>,
     ) -> Result<bool, PkiError> {
-        let mut changing = self.changing.lock();
+        let mut is_unstored = self.changing.lock();
         let mut state = self.snapshot().state.clone();
         if !edit(&mut state)? {
             return Ok(false);
@@ -284,11 +286,11 @@ impl NodeTls {
                     "{error}; the certificate and the security policy are current only until a restart"
                 );
             });
-            *changing = stored.is_err();
+            *is_unstored = stored.is_err();
         }
         *self.current.write() = Snapshot::new(state);
         self.generation.fetch_add(1, Ordering::Release);
-        drop(changing);
+        drop(is_unstored);
         self.subscribers.lock().retain(|subscriber| subscriber());
         Ok(true)
     }
@@ -415,7 +417,8 @@ impl State {
         Ok(changed)
     }
 
-    /// Orders certificates by preference. A master that lags may issue one from a former CA.
+    /// Orders certificates by preference: first by being valid now, then by coming from the issuing CA, then by being
+    /// newer. The age alone would not do, because a master that lags may issue one from a former CA.
     fn rank(&self, identity: &Identity, now: TimeNs) -> (bool, bool, TimeNs) {
         let issuer = self.trust.policy.as_ref().and_then(|policy| policy.issuer());
         (
@@ -442,6 +445,7 @@ impl State {
             self.chain = Chain::new();
             self.identity = None;
         }
+        // The file's token key replaces the one in memory only together with the identity.
         let token_key = if replaced || self.token_key.is_none() { token_key } else { None };
         self.apply(Update { chain, policy, token_key }, now)
     }

@@ -93,8 +93,13 @@ fn decode(lines: &[&str]) -> Option<Zeroizing<Vec<u8>>> {
             padded = true;
             continue;
         }
-        // The low `bits` bits of `word` have not been output yet. A digit after the padding is invalid.
-        word = (word << 6 | ALPHABET.iter().position(|known| *known == digit && !padded)?) & 0xffff;
+        // A digit after the padding is invalid.
+        if padded {
+            return None;
+        }
+        let value = ALPHABET.iter().position(|known| *known == digit)?;
+        // The low `bits` bits of `word` have not been output yet.
+        word = (word << 6 | value) & 0xffff;
         bits += 6;
         if bits >= 8 {
             bits -= 8;

@@ -150,6 +150,7 @@ fn network(text: &str) -> Option<IpNet> {
     let net = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))?.trunc();
     match (net, net.addr().to_canonical()) {
         (IpNet::V6(mapped), IpAddr::V4(address)) => {
+            // The IPv4 address follows the 96 bits of the prefix `::ffff:0:0/96`.
             Ipv4Net::new(address, mapped.prefix_len().checked_sub(96)?).ok().map(IpNet::V4)
         }
         _ => Some(net),

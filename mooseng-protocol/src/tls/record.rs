@@ -23,6 +23,7 @@ use crate::role::Role;
 pub const OFFER_MAX: usize = 320 << 10;
 const LABEL: &[u8] = b"MooseNG policy record 1";
 
+/// Returns the subject of the certificate that signs these rows. Its name is their hash.
 fn subject(cluster: ClusterId, rows: &[u8]) -> Subject {
     let name = hex_simd::encode_to_string(fingerprint(rows), hex_simd::AsciiCase::Lower);
     Subject { cluster, role: Role::Master, name, export: 0, enrolled_with: pb::SharedKey::None }

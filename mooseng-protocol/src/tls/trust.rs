@@ -56,6 +56,7 @@ impl Trust {
             found => Err(Refusal::WrongRole { expected, found }),
         });
         match verified {
+            // A server with an unusable certificate may still prove the cluster key, unless it is revoked.
             Err(refusal) if !refusal.is_revocation() && self.server_key_suffices() => Ok(None),
             other => other,
         }
@@ -72,7 +73,8 @@ impl Trust {
         self.policy.as_ref().map_or(&[], |policy| policy.anchors())
     }
 
-    /// Without anchors in the policy, the caller must have verified the chain against the pinned ones.
+    /// Verifies a chain against the policy's CAs. If the policy has none, the signatures are not checked here, so the
+    /// caller of this function must have verified the chain against the pinned CAs.
     fn verify(&self, chain: &[CertificateDer<'_>], now: TimeNs) -> Result<Identity, Refusal> {
         let identity = Identity::of_der(chain);
         // Revocation is checked first: after some other refusals, such as expiry, a node enrols again, which a revoked

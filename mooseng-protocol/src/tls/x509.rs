@@ -128,7 +128,7 @@ pub(super) struct Draft<'a> {
 impl Draft<'_> {
     pub(super) fn sign(self, key: &NodeKey) -> Result<Bytes, PkiError> {
         let mut serial = random::<16>()?;
-        // Positive, and without a leading zero.
+        // With its first two bits set to `01`, the number is positive and has no leading zero in DER.
         serial[0] = serial[0] & 0x3f | 0x40;
         let mut extensions = self.profile.extensions()?;
         if let Some(id) = self.subject.key_id.clone() {
@@ -224,7 +224,7 @@ pub(super) fn names_host(certificate: &[u8], announced: &str) -> der::Result<boo
     Ok(host_names(announced)?.iter().all(|name| names.contains(name)))
 }
 
-/// The alternative names for `HOST` or `HOST:PORT`; none if it is neither.
+/// Returns the alternative names for `HOST` or `HOST:PORT`; none if the text is neither.
 fn host_names(announced: &str) -> der::Result<Vec<GeneralName>> {
     let host = match announced.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),

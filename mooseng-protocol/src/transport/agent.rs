@@ -82,6 +82,8 @@ impl Worker {
                 self.endpoint.node().store_again();
                 stored = Instant::now();
             }
+            // `wait` returns whether such a report has arrived. After a failure it does not block, because the pause at
+            // the end of the loop has delayed this round already.
             is_stale |= self.endpoint.wait(if failures > 0 { Duration::ZERO } else { CHECK_EVERY });
             if self.is_renewal_due() {
                 // Another process may have renewed the file. If it is unreadable, the certificate in memory is renewed.
@@ -98,6 +100,7 @@ impl Worker {
                 }
                 Err(error) => {
                     failures = failures.saturating_add(1);
+                    // A warning is logged at the second failure in a row, and each time that the count doubles.
                     if failures > 1 && failures.is_power_of_two() && self.is_running() {
                         tracing::warn!(%error, failures, "failed to update the certificate or the security policy; retrying");
                     }
@@ -119,9 +122,9 @@ impl Worker {
 
     /// Connects to one master after another, until one leaves nothing to do.
     fn refresh(&self, masters: &[String]) -> Result<(), CallError> {
-        let mut last = CallError::Unavailable { message: "no master is known".into() };
+        let mut last_error = CallError::Unavailable { message: "no master is known".into() };
         for master in masters.iter().take_while(|_| self.is_running()) {
-            last = match FrameStream::connect_while(master, &self.caller, HANDSHAKE_MAX, SLICE, &mut || {
+            last_error = match FrameStream::connect_while(master, &self.caller, HANDSHAKE_MAX, SLICE, &mut || {
                 self.is_running()
             }) {
                 Ok((_, reply)) => {
@@ -134,12 +137,14 @@ impl Worker {
                     }
                 }
                 Err(error) => {
+                    // The master may have been restored from a backup and lack the current policy, so it is offered
+                    // this node's. The next round tries again whatever the result.
                     _ = FrameStream::offer_policy(master, self.endpoint.node(), &error, HANDSHAKE_MAX);
                     error
                 }
             };
         }
-        Err(last)
+        Err(last_error)
     }
 
     fn pause(&self, length: Duration) {

@@ -183,13 +183,16 @@ impl Negotiation {
     fn finish(self) -> Result<Channel, Error> {
         let common = self.common().ok_or(Error::HandshakeNotComplete)?;
         let suite = common.negotiated_cipher_suite().and_then(|suite| suite.tls13());
-        let (suite, secret) = suite.zip(self.exporter.0.lock().take()).ok_or(Error::HandshakeNotComplete)?;
+        let secret = self.exporter.0.lock().take();
+        let (Some(suite), Some(secret)) = (suite, secret) else { return Err(Error::HandshakeNotComplete) };
         let session = TlsSession {
             peer_certificates: common.peer_certificates().unwrap_or_default().to_vec(),
             alpn: common.alpn_protocol().unwrap_or_default().to_vec(),
             channel_binding: channel_binding(suite, &secret)?,
             resumed: common.handshake_kind() == Some(HandshakeKind::Resumed),
         };
+        // Offered input that rustls has not consumed is an incomplete handshake message, which may not span the change
+        // of keys.
         if self.offered > 0 {
             return Err(rustls::PeerMisbehaved::KeyEpochWithPendingFragment.into());
         }

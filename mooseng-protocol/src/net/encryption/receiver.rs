@@ -37,7 +37,7 @@ pub(super) struct Receiver {
     pub(super) input: Buffer,
     /// The decrypted bytes at the start of the input.
     decrypted: usize,
-    /// The bytes of their record that follow them.
+    /// The rest of the record that holds those bytes. It is discarded once they are taken.
     trailer: usize,
     /// An incomplete handshake message.
     message: Vec<u8>,
@@ -46,6 +46,7 @@ pub(super) struct Receiver {
     state: State,
     /// The alert that the failure calls for, until it is taken.
     alert: Option<AlertDescription>,
+    /// The last read emptied the kernel's receive queue.
     drained: bool,
     /// A read has stopped at bytes that do not begin a record.
     interrupted: bool,
@@ -99,6 +100,7 @@ impl Receiver {
                 count += self.take(&mut into[count..]);
                 continue;
             }
+            // Like `recv(2)`, a read that has some data does not wait for more.
             if count > 0 {
                 break;
             }
@@ -136,7 +138,8 @@ impl Receiver {
                 State::Plaintext => !self.input.is_empty(),
                 State::Closed | State::Failed(_) | State::Broken(_) => true,
             };
-        // While the kernel has more, the rest of an incomplete record follows at once.
+        // The buffer is kept if it holds the start of a record and the kernel has more, because the rest then follows
+        // at once.
         if !ready && (self.drained || self.input.is_empty()) {
             self.input.shrink();
         }
@@ -209,7 +212,7 @@ impl Receiver {
         }
     }
 
-    /// Returns `false` if the next record is incomplete.
+    /// Decrypts and handles the next record. Returns `false` if it is incomplete.
     fn open_next(&mut self, keys: &KeySchedule) -> Result<bool, Error> {
         let input = self.input.filled();
         let Some(record) = record::length(input)?.and_then(|length| input.get_mut(..length)) else {

@@ -63,6 +63,8 @@ impl Sender {
         if total == 0 {
             return Ok(0);
         }
+        // The unreported data is encrypted already, so this write must offer at least that much, with the same
+        // beginning.
         if self.unreported > 0 && (total < self.unreported || self.next_bytes(slices, 0) != self.expected) {
             let message = "a write does not continue the incomplete write before it";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
@@ -79,6 +81,8 @@ impl Sender {
             if let Ok(count) = &sent {
                 written += self.advance(*count);
             }
+            // If the kernel has not taken the whole batch, the write ends here. The exception is a send that succeeded
+            // without completing any record: there is nothing to report yet, so the loop sends again.
             if !self.output.is_empty() && (written > 0 || sent.is_err()) {
                 self.expected = self.next_bytes(slices, written);
                 // As with a bare socket, the next call reports an error that follows progress.
