@@ -25,6 +25,7 @@ pub(crate) fn list(call: &mut Call, input: dto::ListBucketsInput) -> Result<dto:
     let mut continuation_token = None;
     for entry in call.shared.directories.names(&call.fs, from.as_bytes())? {
         let entry = entry?;
+        // The listed name of a directory ends with a slash.
         let Some(name) = entry
             .strip_suffix('/')
             .filter(|name| name.starts_with(prefix) && s3s::path::check_bucket_name(name))
@@ -129,10 +130,10 @@ fn sweep(directory: &FileSystem, depth: usize, removes: bool) -> Result<()> {
         if name == STAGING {
             continue;
         }
-        let is_plain = entry.kind() == FileKind::Directory
+        let is_keyless_directory = entry.kind() == FileKind::Directory
             && depth < KEY_MAX / 2
             && !Object::read(directory, name)?.suits(true);
-        require!(is_plain, BucketNotEmpty, "The bucket still has {name:?}.");
+        require!(is_keyless_directory, BucketNotEmpty, "The bucket still has {name:?}.");
         sweep(&directory.with_root(name)?, depth + 1, removes)?;
         if removes {
             if_found(directory.remove_dir(name))?;

@@ -40,6 +40,7 @@ impl Checksum {
     pub(crate) fn requested(call: &Call) -> Result<Option<Self>> {
         let trailer = call.header("x-amz-trailer").map(str::to_ascii_lowercase);
         let names = trailer.as_deref().into_iter().chain(call.headers.keys().map(|name| name.as_str()));
+        // `x-amz-checksum-crc32` names an algorithm, but three headers with the same prefix are options.
         let mut stated = names
             .filter_map(|name| name.strip_prefix(PREFIX))
             .filter(|name| !["algorithm", "type", "mode"].contains(name));
@@ -88,7 +89,7 @@ impl Checksum {
             IncompleteBody,
             "The trailer {name} is missing."
         );
-        // A client may omit a composite checksum's number of parts.
+        // A composite checksum ends with `-` and the number of parts, which a client may omit.
         let bare = self.value.split('-').next().unwrap_or_default();
         let agrees = trailer
             .iter()
@@ -107,6 +108,7 @@ impl Checksum {
         call.reply("x-amz-checksum-type", self.kind().as_bytes());
     }
 
+    /// Sets this algorithm's field among a message's `fields!`, and clears the others.
     pub(crate) fn fill(&self, fields: [&mut Option<String>; 5]) {
         for (field, name) in fields.into_iter().zip(ALGORITHMS) {
             *field = (name == self.algorithm).then(|| self.value.clone());

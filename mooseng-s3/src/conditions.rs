@@ -54,9 +54,11 @@ pub(crate) fn guard_write(call: &Call) -> bool {
     call.header("if-match").or(call.header("if-none-match")).is_some()
 }
 
+/// Checks the conditions of a write against `old`, the object that has the key, if any.
 pub(crate) fn check_write(call: &Call, old: Option<&Object>) -> Result<()> {
     require!(old.is_some() || call.header("if-match").is_none(), NoSuchKey, "The key does not exist.");
-    let is_same = |name| call.header(name).zip(old).map(|(tags, old)| matches(tags, old));
+    // Returns whether the header lists the object's ETag; `None` without the header, or without an object.
+    let is_same = |name| Some(matches(call.header(name)?, old?));
     require!(is_same("if-match") != Some(false), PreconditionFailed, "The object has changed.");
     require!(is_same("if-none-match") != Some(true), PreconditionFailed, "The object exists.");
     Ok(())

@@ -148,6 +148,8 @@ impl Config {
             ("attr_timeout_ms", "0"),
             ("entry_timeout_ms", "0"),
         ];
+        // The client's settings are those of `client`, then this gateway's shares of memory unless `client` sets them,
+        // and last the fixed ones.
         let given = self
             .client
             .iter()

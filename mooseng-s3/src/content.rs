@@ -144,12 +144,13 @@ pub(crate) fn receive(
     Ok(())
 }
 
-/// Copies a range to an offset. Within a cell the chunkservers do that, or the files share the data. The caller checks
-/// afterwards that the source has not changed.
+/// Copies the range `rest` of one file to the offset `at` of another. Within a cell the chunkservers do that, or the
+/// files share the data. The caller checks afterwards that the source has not changed.
 pub(crate) fn splice(call: &Call, from: &File, mut rest: Range<u64>, to: &File, mut at: u64) -> Result<()> {
     while !rest.is_empty() {
         call.check_awaited()?;
         let left = rest.end - rest.start;
+        // One step copies at most four chunks, and ends at a chunk boundary of the destination.
         let count = match to.copy_range(from, rest.start, at, left.min(4 * CHUNK_SIZE - at % CHUNK_SIZE)) {
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {
                 // Between cells, the gateway copies the data itself.
@@ -170,11 +171,10 @@ pub(crate) fn splice(call: &Call, from: &File, mut rest: Range<u64>, to: &File, 
 /// the request has no conditions, `Some(None)` if the name is free, and otherwise the entry that has it.
 pub(crate) fn expectation(call: &Call, place: &Place<'_>) -> Result<Option<Option<Object>>> {
     let old = conditions::guard_write(call).then(|| place.entry_at_name()).transpose()?;
-    conditions::check_write(
-        call,
-        old.iter().flatten().find(|object| !object.stat.is_dir() || object.suits(place.has_slash)),
-    )
-    .map(|()| old)
+    // A directory that is no S3 object for this key has the name, but counts as missing for the conditions.
+    let object = old.iter().flatten().find(|object| !object.stat.is_dir() || object.suits(place.has_slash));
+    conditions::check_write(call, object)?;
+    Ok(old)
 }
 
 /// Creates the file for an object. It disappears with the gateway's session, unless it is published.
@@ -193,6 +193,8 @@ fn begin_with(call: &Call, place: &Place<'_>, create: fn(FileSystem) -> io::Resu
         InvalidArgument,
         "A key that ends with a slash is a directory, and has no content."
     );
+    // The conditions are checked early, so that a write that must fail receives no content. `publish` checks them
+    // again.
     retrying(|| expectation(call, place).and_then(|_| Ok(create(place.nearest()?)?)))
 }
 
@@ -226,7 +228,8 @@ fn inherit_access(place: &Place<'_>, file: &File) -> io::Result<()> {
     if has_acl || mode != new.mode { fs.set_mode(file, mode) } else { Ok(()) }
 }
 
-/// Makes the file durable, and then the object.
+/// Makes the file's content durable, and then gives the file its name and its label. After a failure, the directories
+/// that were created for it are removed.
 pub(crate) fn publish(call: &Call, place: &Place<'_>, file: &File, label: Label) -> Result<Object> {
     inherit_access(place, file)?;
     file.sync_complete()?;

@@ -100,9 +100,9 @@ fn text(head: &Parts, name: hyper::header::HeaderName) -> Option<String> {
 }
 
 pub(crate) async fn preflight(shared: &Shared, head: &Parts, target: &Target) -> S3Result<HttpResponse> {
-    let asked = text(head, ORIGIN).zip(text(head, ACCESS_CONTROL_REQUEST_METHOD));
-    let (origin, method) =
-        asked.ok_or_else(|| s3_error!(InvalidRequest, "A preflight needs an origin and a method."))?;
+    let (Some(origin), Some(method)) = (text(head, ORIGIN), text(head, ACCESS_CONTROL_REQUEST_METHOD)) else {
+        return Err(s3_error!(InvalidRequest, "A preflight needs an origin and a method."));
+    };
     let request = CorsRequest {
         origin,
         method,
@@ -122,7 +122,8 @@ pub(crate) async fn preflight(shared: &Shared, head: &Parts, target: &Target) ->
     Ok(response)
 }
 
-/// Returns the headers that let a page read the response to its request.
+/// Returns the headers that let a page read the response to its request. There are none if no rule allows it, or if the
+/// rules cannot be read.
 pub(crate) async fn headers(
     shared: &Shared,
     head: &Parts,

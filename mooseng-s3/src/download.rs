@@ -42,7 +42,7 @@ fn parse_range(header: &str) -> Option<dto::Range> {
     dto::Range::parse(&header.replace([' ', '\t'], "").to_ascii_lowercase()).ok()
 }
 
-/// Returns the range of a part. An object that is no multipart upload has one.
+/// Returns the range of a part. An object that was not made by a multipart upload has a single part.
 fn part_range(call: &mut Call, object: &Object, number: i32) -> Result<Range<u64>> {
     require!(call.header("range").is_none(), InvalidRequest, "A request has a range or a part number.");
     let mut parts = object.parts();
@@ -157,6 +157,7 @@ impl Download {
     fn next_piece(&mut self) -> Result<Bytes> {
         // Under a rate limit, the downloads take turns. With large pieces, their clients would time out in between.
         let allowed = self.view.read_rate().map_or(PIECE_SIZE, |rate| (rate / LIMITED_PIECES_PER_S) as u64);
+        // A piece is either whole, or at most `SMALL_PIECE_SIZE`.
         let piece_size = if allowed >= PIECE_SIZE { PIECE_SIZE } else { allowed.clamp(1, SMALL_PIECE_SIZE) };
         let wanted = (self.rest.end - self.rest.start).min(piece_size);
         // What the client library returns may be a slice that keeps a whole piece in memory. It is therefore passed on
@@ -180,6 +181,7 @@ impl Download {
             if download.0.as_ref().is_none_or(|download| download.rest.is_empty()) {
                 return Ok(None);
             }
+            // If the connection drops this future, `waiting` cancels the read on the blocking thread.
             let waiting = CancelOnDrop::default();
             let cancellation = waiting.0.clone();
             let read = move || (cancellation.run(|| download.0.as_mut().map(Download::next_piece)), download);

@@ -35,6 +35,7 @@ pub(crate) fn boundary(head: &Parts) -> Option<String> {
     multer::parse_boundary(head.headers.get(CONTENT_TYPE)?.to_str().ok()?).ok()
 }
 
+/// Converts the parser's error. One that the body's stream has raised, such as that of `paced`, stays as it is.
 fn malformed(error: multer::Error) -> S3Error {
     match error {
         multer::Error::StreamReadFailed(source) => match source.downcast() {
@@ -83,7 +84,8 @@ async fn read_fields(form: &mut Multipart<'static>) -> S3Result<(Fields, Field<'
             MaxPostPreDataLengthExceededError,
             "A form has at most 20 KiB of fields."
         );
-        require!(fields.insert(name, value).is_none(), InvalidArgument, "A field of the form is repeated.");
+        let is_new = fields.insert(name, value).is_none();
+        require!(is_new, InvalidArgument, "A field of the form is repeated.");
     }
     Err(s3_error!(InvalidArgument, "The form has no field named file."))
 }

@@ -83,7 +83,7 @@ impl Front {
     }
 }
 
-/// Adds what every response has.
+/// Adds what every response has, and gives a response with a range the status 206.
 fn complete(response: &mut HttpResponse, id: &str) {
     // Any body but the content of an object is XML, and only responses with an object have `Accept-Ranges`.
     let xml = response

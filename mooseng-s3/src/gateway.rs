@@ -71,8 +71,10 @@ impl Gateway {
 
     /// Refuses new clients, and waits until the transfers in progress have finished, `limit` has passed, or `is_cut` holds.
     pub fn drain(&mut self, limit: Duration, mut is_cut: impl FnMut() -> bool) {
-        if let Some((runtime, listener)) = self.runtime.as_ref().zip(self.listener.take()) {
+        let listener = self.listener.take();
+        if let (Some(runtime), Some(listener)) = (&self.runtime, listener) {
             listener.abort();
+            // This waits until the task has ended. Its error only reports the abort.
             runtime.block_on(listener).ok();
         }
         let connections = &self.shared.connections;
@@ -105,6 +107,8 @@ impl Drop for Gateway {
         let Some(runtime) = self.runtime.take() else { return };
         // This closes the remaining connections, which cancels their operations.
         runtime.shutdown_timeout(STOP_MAX);
+        // `end` asks the log's thread to stop, and returns `false` if its queue is too full for that. Joining the
+        // thread would then block.
         if let Some(log) = &self.shared.access_log
             && log.end()
         {

@@ -59,12 +59,14 @@ impl Domains {
         let path = urlencoding::decode_binary(head.uri.path().as_bytes());
         let path = String::from_utf8_lossy(path.strip_prefix(b"/").unwrap_or_default());
         let in_host = self.bucket_in(&host).filter(|bucket| !bucket.is_empty());
-        let (bucket, key) =
-            in_host.map(|bucket| (bucket, &*path)).or(path.split_once('/')).unwrap_or((&path, ""));
+        let (bucket, key) = match in_host {
+            Some(bucket) => (bucket, &*path),
+            None => path.split_once('/').unwrap_or((&*path, "")),
+        };
         Target { bucket: bucket.into(), key: key.into(), is_in_host: in_host.is_some() }
     }
 
-    /// Returns the buckets that a host outside the domains may stand for.
+    /// Returns the buckets that a host outside the domains may stand for: `one` and `one.two` for `one.two.org`.
     pub(crate) fn possible_buckets(&self, host: &str) -> Vec<String> {
         let name = name_in(host).filter(|name| self.bucket_in(name).is_none()).unwrap_or_default();
         let leading = name.match_indices('.').map(|(at, _)| &name[..at]);

@@ -1,4 +1,7 @@
 //! What S3 knows of a file beyond its attributes, in one extended attribute (docs/design/s3.md).
+//!
+//! That attribute is the file's *label*: its ETag, headers, tags and checksum. A program can change the file without
+//! the gateway, so the label also identifies the content that it describes, and lapses when that changes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -96,6 +99,7 @@ pub(crate) struct Slot {
     pub(crate) etag: String,
 }
 
+/// Whether a header is stored with an object.
 pub(crate) fn is_stored(name: &str) -> bool {
     name.starts_with(USER) || STANDARD.contains(&name)
 }
@@ -178,6 +182,8 @@ impl Object {
         let is_copy = inode != stat.inode && has_time && label.size == stat.size;
         let is_valid = (stat.is_dir() || is_same)
             && label.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+        // A lapsed label keeps only its tags and its content type, and also its other headers if the file is such a
+        // copy.
         label.headers.retain(|name, _| name == "content-type" || ((is_valid || is_copy) && is_stored(name)));
         Self {
             stat,
@@ -202,6 +208,7 @@ impl Object {
         let found = directory
             .describe(names.iter().map(|name| Bytes::copy_from_slice(name.as_bytes())).collect(), XATTR)?;
         let complete = |(name, found): (&str, Option<(Metadata, Bytes)>)| match found {
+            // The reply has this marker in place of a label that is too long for it, which is then read by itself.
             Some((_, value)) if value == LONG_VALUE => if_found(Self::read(directory, name)),
             found => Ok(found.map(Self::new)),
         };

@@ -27,6 +27,7 @@ pub(crate) fn owner(uid: u32) -> dto::Owner {
     dto::Owner { id: Some(uid.to_string()), display_name: Some(uid.to_string()) }
 }
 
+/// Builds a query from a request's prefix, delimiter and marker, in that order.
 fn query(texts: [&Option<String>; 3], count: Option<i32>) -> Result<Query<'_>> {
     let [prefix, delimiter, after] = texts.map(|text| text.as_deref().unwrap_or_default());
     Ok(Query { prefix, delimiter, after, count: page_size(count)? })
@@ -108,7 +109,8 @@ pub(crate) fn version_1(call: &mut Call, input: dto::ListObjectsInput) -> Result
 
 pub(crate) fn version_2(call: &mut Call, input: dto::ListObjectsV2Input) -> Result<dto::ListObjectsV2Output> {
     let decode = |token| String::from_utf8(URL_SAFE_NO_PAD.decode_to_vec(token).ok()?).ok();
-    // A token has the last key. Earlier releases have added a dot and a mark.
+    // A token is the last listed key in base64. Tokens of earlier releases continue with a dot and a mark, which are
+    // ignored.
     let token = input.continuation_token.as_deref().and_then(|token| token.split('.').next());
     let token = token.map(|token| {
         decode(token).ok_or_else(|| s3_error!(InvalidArgument, "The token is not from a listing."))

@@ -84,6 +84,7 @@ fn claim(upload: &Upload, name: &str, target: u64) -> io::Result<bool> {
 /// Returns the length of the upload's slots, which the first part sets; `None` if that part does not begin in time.
 fn slot_length(upload: &Upload, number: u64, length: u64) -> io::Result<Option<u64>> {
     if number == 1 {
+        // If the link exists, an earlier attempt at this part has set the length, which stays.
         claim(upload, SLOT_LENGTH, length)?;
     }
     for _ in 0..FIRST_POLLS {
@@ -117,7 +118,8 @@ fn take_slot(upload: &Upload, name: &str, number: u64, length: u64) -> io::Resul
         .open_with(SHARED_FILE, OpenOptions::new().read(true).write(true).create(true).mode(0o600))?;
     let offset = (number - 1) * length;
     if offset > file.metadata()?.size {
-        // The part may fit a quota that has no room for the slots before it.
+        // Extending the file to the end of the slot tests the quota, which counts the empty slots before it too. If it
+        // has no room for those, the part may still fit as a file of its own.
         match file.allocate(offset + length - 1, 1, Allocation::Allocate { keep_size: false }) {
             Err(error) if error.kind() == ErrorKind::QuotaExceeded => return Ok(None),
             extended => extended?,

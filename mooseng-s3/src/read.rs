@@ -48,10 +48,10 @@ impl Opened {
         let stat = file.metadata()?;
         let labels = &call.shared.labels;
         let key = (stat.inode, stat.ctime.raw(), stat.content_version);
-        let value = labels.get(&key).map_or_else(
-            || parent.xattr(&file, XATTR).map(|value| Bytes::from(value.unwrap_or_default())),
-            Ok,
-        )?;
+        let value = match labels.get(&key) {
+            Some(cached) => cached,
+            None => Bytes::from(parent.xattr(&file, XATTR)?.unwrap_or_default()),
+        };
         if value.len() <= CACHED_BYTES_MAX {
             labels.insert(key, value.clone());
         }
@@ -118,7 +118,10 @@ impl Opened {
 
     pub(crate) fn pieces(&self, mut range: Range<u64>) -> impl Iterator<Item = Result<Bytes>> {
         std::iter::from_fn(move || {
-            let piece = (!range.is_empty()).then(|| self.piece(&range, PIECE_SIZE))?;
+            if range.is_empty() {
+                return None;
+            }
+            let piece = self.piece(&range, PIECE_SIZE);
             // An error ends the iteration.
             range.start = piece.as_ref().map_or(range.end, |data| range.start + data.len() as u64);
             Some(piece)

@@ -59,12 +59,14 @@ impl Router {
         let has_parameter = |wanted| screen::query(&request.uri).any(|(name, _)| name == wanted);
         // A copy, or the completion of a multipart upload, can outlast a client's timeout. `keep_alive` prevents that
         // for the AWS SDKs.
-        let copies = (request.method == Method::PUT && request.headers.contains_key(COPY_SOURCE))
+        let is_slow = (request.method == Method::PUT && request.headers.contains_key(COPY_SOURCE))
             || (request.method == Method::POST && has_parameter("uploadId"));
+        // The body of an object or a part is streamed by its operation. Any other body is XML, which `s3s` parses.
         let has_content =
             request.method == Method::PUT && !target.key.is_empty() && !has_parameter("tagging");
         let (xml, lease) =
             if has_content { (Bytes::new(), None) } else { self.read_xml(&mut request).await? };
+        // `shown` is the reduced request that `s3s` sees. The original travels in its extensions.
         let mut shown = Request::new(Body::from(xml.clone()));
         *shown.method_mut() = request.method.clone();
         *shown.uri_mut() = shown_uri(&request.uri)?;
@@ -79,7 +81,7 @@ impl Router {
             service.call(shown).await.map_err(|error| s3_error!(InternalError, "{error:?}"))
         };
         match sdk {
-            Some(sdk) if copies => keep_alive::respond(answer.boxed(), sdk, progress).await,
+            Some(sdk) if is_slow => keep_alive::respond(answer.boxed(), sdk, progress).await,
             _ => answer.await,
         }
     }

@@ -80,7 +80,9 @@ pub(crate) fn check_selectors(known: &[&[&str]], uri: &Uri) -> S3Result<()> {
 pub(crate) fn check_parameters(operation: &str, known: &[&str], method: &Method, uri: &Uri) -> S3Result<()> {
     for (name, value) in query(uri) {
         let is_understood = match name.to_ascii_lowercase().as_str() {
+            // A request that changes nothing may also have any parameter that does not look like a selector.
             _ if known.contains(&&*name) || (method.is_safe() && !may_select(&name, &value)) => true,
+            // `x-id` names the operation, as in `PutObject`, and must agree with the one that was selected.
             "x-id" => value.eq_ignore_ascii_case(&operation.replace('_', "")),
             name if name.starts_with("x-amz-") => {
                 operation.contains("copy") || !name.starts_with("x-amz-copy-source")

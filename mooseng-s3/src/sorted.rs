@@ -1,4 +1,7 @@
 //! The names of directories in byte order. The masters keep them in the order of a hash.
+//!
+//! A directory is therefore read whole and sorted into a *window*: as many of its names, from some point on, as fit in
+//! memory. The windows of large directories are cached, and kept current from the leader's log of changed names.
 
 mod window;
 
@@ -42,6 +45,8 @@ fn listed_name(name: &[u8], kind: FileKind) -> Option<String> {
 
 impl SortedNames {
     fn read(directory: &FileSystem, stat: Metadata, from: &[u8], bytes_max: usize) -> io::Result<Self> {
+        // The cursor is taken before the directory is read, so that `catch_up` sees every change that is made
+        // meanwhile.
         let log = (stat.size > SMALL_MAX).then(|| directory.changed_names(None)).transpose()?.flatten();
         let mut window = Window::new(from);
         for entry in directory.read_dir("/")? {
@@ -66,6 +71,8 @@ impl SortedNames {
                 return Ok(false);
             };
             for (name, present) in names {
+                // `present` is the type that the name has by now, if any. A file and a directory are listed under
+                // different names, so both are updated.
                 for kind in [FileKind::File, FileKind::Directory] {
                     if let Some(name) = listed_name(&name, kind) {
                         self.window.set(name, present == Some(kind), bytes_max);
@@ -161,7 +168,10 @@ impl Directories {
         let former = self.known.lock().remove(&stat.inode);
         let is_huge = former.is_some_and(|(_, (known, _))| !known.lock().window.is_whole());
         let whole = (!is_huge).then(|| read(&[])).transpose()?;
-        let known = whole.filter(|known| known.window.covers(from)).map_or_else(|| read(from), Ok)?;
+        let known = match whole.filter(|known| known.window.covers(from)) {
+            Some(known) => known,
+            None => read(from)?,
+        };
         let weight = known.window.weight();
         let known = Arc::new(Mutex::new(known));
         self.known.lock().insert(stat.inode, (Arc::clone(&known), weight));
@@ -180,6 +190,8 @@ pub(crate) struct Names<'a> {
 }
 
 impl Names<'_> {
+    /// Takes the next names from the window. If that does not cover `from`, it only fetches another window, and the
+    /// caller tries again.
     fn next_batch(&mut self, from: Vec<u8>) -> io::Result<()> {
         let known = self.known.lock();
         if !known.window.covers(&from) {

@@ -42,7 +42,8 @@ pub(crate) fn retrying<T>(mut change: impl FnMut() -> Result<T>) -> Result<T> {
     Err(io::Error::from(ErrorKind::StaleNetworkFileHandle).into())
 }
 
-/// Enters a directory, which is created if it is missing.
+/// Enters a directory. A missing one is created and labelled as implicit, with a hash of its settings, so that `prune`
+/// can remove it unless someone has changed it.
 fn provide(parent: &FileSystem, name: &str) -> io::Result<FileSystem> {
     match parent.with_root(name) {
         Err(error) if error.kind() == ErrorKind::NotFound => parent.create_dir(name)?,
@@ -85,7 +86,7 @@ fn is_administered(call: &Call, parent: &FileSystem, name: &str, object: &Object
 }
 
 /// Removes a directory that a gateway has created for keys, if it has none and is as it was created. Returns whether it
-/// did.
+/// did. After an error the directory just stays.
 fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
     let remove = || {
         let directory = parent.with_root(name)?;
@@ -114,6 +115,7 @@ fn vacant_tree(top: KeylessDirectory) -> io::Result<Option<Vec<KeylessDirectory>
         // A directory's link count is 2 plus its subdirectories, and its size is its number of entries. A greater size
         // thus means that it holds something other than directories.
         let subdirectories = u64::from(object.stat.nlink).saturating_sub(2);
+        // A key may also be behind a junction, and a directory that is an S3 object is a key itself.
         let is_plain = stat.is_dir() && !object.suits(true) && !stat.flags().has(InodeFlags::JUNCTION);
         if !is_plain
             || stat.size > subdirectories
@@ -147,7 +149,7 @@ fn vacant_tree(top: KeylessDirectory) -> io::Result<Option<Vec<KeylessDirectory>
     Ok(Some(found))
 }
 
-/// Whether a file or directory is a key, or may lead to one.
+/// Whether a file or directory is a key, or may lead to one. A tree that cannot be examined may.
 pub(crate) fn may_have_keys(parent: &FileSystem, name: &str, object: &Object) -> io::Result<bool> {
     match vacant_tree(KeylessDirectory { parent: parent.clone(), name: name.into(), object: object.clone() })
     {
@@ -223,6 +225,7 @@ impl<'a> Place<'a> {
     /// 0 if there is none.
     pub(crate) fn accounting_depth(&self) -> io::Result<usize> {
         let chain = self.existing()?;
+        // Each pair is a parent and its subdirectory `above[depth]`.
         for (depth, pair) in chain.windows(2).enumerate().rev() {
             let cells = [pair[0].metadata("/")?, pair[1].metadata("/")?].map(|stat| stat.inode.cell());
             if cells[0] != cells[1] || pair[0].has_quota(self.above[depth])? {
@@ -258,6 +261,7 @@ impl<'a> Place<'a> {
     /// Removes the unused directories above the name, from the lowest up.
     pub(crate) fn prune(&self, call: &Call) {
         let mut chain = self.existing().unwrap_or_default();
+        // Without the lowest directory, the chain has the parent of each existing name in `above`.
         chain.pop();
         for (parent, name) in chain.iter().zip(&self.above).rev() {
             if !prune(call, parent, name) {

@@ -68,6 +68,7 @@ impl Upload {
             };
             make(bucket)?;
             if label.depth > 0 {
+                // If the second directory cannot be made, the first is removed as far as possible.
                 let undo =
                     |_: &_| drop(Self::open(bucket, &id).map(|upload| upload.map(|upload| upload.discard())));
                 home(bucket, label).and_then(|home| make(&home)).inspect_err(undo)?;
@@ -87,17 +88,14 @@ impl Upload {
             let listed: Self = enter(bucket.clone())?;
             let inner = (listed.plan.label.depth > 0)
                 .then(|| if_found(home(bucket, &listed.plan.label).and_then(enter)));
-            Ok(
-                match inner.transpose()?.flatten().filter(|inner| inner.plan.stat.uid == listed.plan.stat.uid)
-                {
-                    Some(inner) => {
-                        let plan = Object { stat: inner.plan.stat, label: listed.plan.label };
-                        Self { plan, homes: [inner.homes, listed.homes].concat(), ..inner }
-                    }
-                    None => listed,
-                },
-            )
+            let inner = inner.transpose()?.flatten();
+            let Some(inner) = inner.filter(|inner| inner.plan.stat.uid == listed.plan.stat.uid) else {
+                return Ok(listed);
+            };
+            let plan = Object { stat: inner.plan.stat, label: listed.plan.label };
+            Ok(Self { plan, homes: [inner.homes, listed.homes].concat(), ..inner })
         };
+        // The id comes from the client and is used as a path, so it must have the form that `create` gives it.
         if id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             if_found(open())
         } else {
@@ -177,11 +175,11 @@ pub(crate) fn remove_empty_staging(bucket: &FileSystem) {
 pub(crate) fn expire(fs: &FileSystem, exports: &[Arc<Export>], expiry: Duration) {
     let discard_if_due = |upload: Upload| {
         let is_due = upload.plan.stat.modified().elapsed().is_ok_and(|age| age > expiry);
-        match is_due.then(|| upload.discard()) {
-            Some(Err(error)) if error.kind() != ErrorKind::ReadOnlyFilesystem => {
-                tracing::warn!(%error, upload.id, "failed to remove an expired upload")
-            }
-            _ => {}
+        if is_due
+            && let Err(error) = upload.discard()
+            && error.kind() != ErrorKind::ReadOnlyFilesystem
+        {
+            tracing::warn!(%error, upload.id, "failed to remove an expired upload");
         }
         Ok(())
     };

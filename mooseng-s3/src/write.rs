@@ -51,7 +51,8 @@ fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object
     retrying(|| {
         let expected = content::expectation(call, place)?;
         let parent = place.provide_parent()?;
-        // The creation of the directory decides between racing writers.
+        // With `If-None-Match: *`, only one of several racing writers may succeed. Each therefore creates the
+        // directory, which fails for all but one.
         let is_exclusive = call.header("if-none-match") == Some("*");
         require!(!is_exclusive || expected.flatten().is_none(), PreconditionFailed, "The directory exists.");
         let is_new = is_exclusive || if_found(parent.metadata(place.name))?.is_none();
@@ -70,18 +71,18 @@ fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object
 pub(crate) fn copy(call: &mut Call, input: dto::CopyObjectInput) -> Result<dto::CopyObjectOutput> {
     let source = Opened::source(call, &input.copy_source)?;
     let place = Place::of(call, &input.bucket, &input.key)?;
-    let replaces = input
+    let replaces_metadata = input
         .metadata_directive
         .is_some_and(|directive| directive.as_str() == dto::MetadataDirective::REPLACE);
-    let is_same = matches!(&input.copy_source, dto::CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
+    let is_same_key = matches!(&input.copy_source, dto::CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
     let mut label = Label { upload: String::new(), ..source.object.label.clone() };
     let checksum = Checksum::requested(call)?;
     require!(
-        !is_same || replaces || checksum.is_some(),
+        !is_same_key || replaces_metadata || checksum.is_some(),
         InvalidRequest,
         "A copy to the same key must replace the metadata."
     );
-    if replaces {
+    if replaces_metadata {
         label.headers = Label::of_request(call)?.headers;
     }
     if call
@@ -92,18 +93,19 @@ pub(crate) fn copy(call: &mut Call, input: dto::CopyObjectInput) -> Result<dto::
     }
     let length = source.object.length();
     // The gateway reads the data only to compute a checksum, or if it is small. Otherwise the cluster copies it.
-    let is_read = checksum.is_some() || length < PIECE_SIZE;
-    if is_read {
+    let reads_data = checksum.is_some() || length < PIECE_SIZE;
+    if reads_data {
+        // The checksum will be computed over the whole content, so a stored one that covers the parts is dropped.
         label.checksum = checksum.or(label.checksum.filter(|stored| !stored.is_composite));
     }
-    let object = if is_same || (place.has_slash && length == 0) {
-        if is_read {
+    let object = if is_same_key || (place.has_slash && length == 0) {
+        if reads_data {
             content::digest(call, source.pieces(0..length), &mut io::sink(), &mut label)?;
         }
         relabel(call, &place, &source, label)?
     } else {
         let mut file = content::begin(call, &place)?;
-        if is_read {
+        if reads_data {
             content::digest(call, source.pieces(0..length), &mut file, &mut label)?;
         } else if let Some(from) = &source.file {
             content::splice(call, from, 0..length, &file, 0)?;
@@ -132,13 +134,14 @@ fn relabel(call: &Call, place: &Place<'_>, source: &Opened, label: Label) -> Res
     Ok(Object { stat: source.object.stat, label })
 }
 
-/// Deletes an object, if its ETag is among `etags` or there are none. A missing object counts as deleted.
+/// Deletes an object, if its ETag is among `etags` or that is `None`. A missing object counts as deleted, and so does a
+/// key that is not a valid path.
 fn remove(call: &Call, bucket: &FileSystem, key: &str, etags: Option<&str>) -> Result<()> {
     let Ok(place) = Place::new(bucket.clone(), key) else { return Ok(()) };
     retrying(|| {
         let is_meant =
             |object: &Object| if place.has_slash { object.stat.is_dir() } else { object.stat.is_file() };
-        let Some((parent, old)) = place.parent()?.zip(place.entry_at_name()?.filter(is_meant)) else {
+        let (Some(parent), Some(old)) = (place.parent()?, place.entry_at_name()?.filter(is_meant)) else {
             return Ok(());
         };
         require!(

@@ -102,8 +102,11 @@ impl Body for Recorded {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         let frame = ready!(self.body.as_mut().poll_frame(context));
-        self.record.sent_bytes +=
-            frame.iter().flatten().filter_map(Frame::data_ref).map(|data| data.len() as u64).sum::<u64>();
+        if let Some(Ok(sent)) = &frame
+            && let Some(data) = sent.data_ref()
+        {
+            self.record.sent_bytes += data.len() as u64;
+        }
         Poll::Ready(frame)
     }
 

@@ -40,6 +40,7 @@ impl Query<'_> {
 
     pub(super) fn run(&self, call: &Call, bucket: &str) -> Result<Page> {
         let bucket = call.bucket(bucket)?;
+        // The page begins just above `after`, or above its whole common prefix if it has one, and not below `prefix`.
         let from = self
             .group(self.after)
             .map_or_else(|| above(self.after, 0), |group| above(group, BEYOND))
@@ -77,6 +78,8 @@ impl Walk<'_> {
         self.entries.len() > self.query.count
     }
 
+    /// Adds a key, or a common prefix if `object` is `None`, unless the walk has passed it. The walk then continues
+    /// above the key, or above all keys with that prefix.
     fn add(&mut self, key: &str, object: Option<Object>) {
         if *key.as_bytes() >= *self.from {
             self.from = above(key, if object.is_some() { 0 } else { BEYOND });
@@ -109,8 +112,11 @@ impl Walk<'_> {
     /// Returns the lowest name that may hold wanted keys in the directory whose keys begin with `base`. It is empty if
     /// the directory lies wholly above `from`, and `None` if it lies wholly below.
     fn first_name(&self, base: &str) -> Option<&[u8]> {
-        let rest =
-            self.from.strip_prefix(base.as_bytes()).or((*self.from < *base.as_bytes()).then_some(&[]))?;
+        let rest: &[u8] = match self.from.strip_prefix(base.as_bytes()) {
+            Some(rest) => rest,
+            None if *self.from < *base.as_bytes() => &[],
+            None => return None,
+        };
         Some(rest.split_inclusive(|byte| *byte == b'/').next().unwrap_or_default())
     }
 
@@ -119,6 +125,7 @@ impl Walk<'_> {
         let prefix = self.query.prefix.strip_prefix(base).unwrap_or_default();
         let Some(first) = self.first_name(base) else { return Ok(()) };
         let names = call.shared.directories.names(directory, first)?;
+        // Both `take_while` here and `filter` below let an error pass, so that `collect` returns it.
         let mut names = names
             .take_while(|listed| listed.as_ref().ok().is_none_or(|name| name.starts_with(prefix)))
             .fuse();
@@ -148,6 +155,8 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Lists one entry of a directory: as a common prefix if the delimiter groups it, and otherwise as a key, followed
+    /// by the keys below it.
     fn entry(&mut self, parent: &FileSystem, name: &str, key: &str, object: Object) -> Result<()> {
         if let Some(group) = self.query.group(key) {
             if *group.as_bytes() >= *self.from

@@ -25,6 +25,7 @@ fn select(upload: &Upload, mut listed: Vec<dto::CompletedPart>) -> Result<Vec<Pa
     for ((stored, name), stated) in Part::describe(upload, &names)?.into_iter().zip(names).zip(&mut listed) {
         let sum =
             fields!(stated).into_iter().find_map(|field| field.take().filter(|value| !value.is_empty()));
+        // The ETags must be equal. The checksums are compared only if both the part and the request have one.
         let is_meant = |part: &Part| {
             stated.e_tag.as_ref().is_some_and(|tag| tag.value() == part.md5())
                 && part.object.label.checksum.iter().zip(&sum).all(|(own, sum)| own.value == *sum)
@@ -98,6 +99,7 @@ enum Source {
     Own(usize),
 }
 
+/// Takes each part's slot, or `None` for a part with a file of its own. Adjacent slots become one source.
 fn sources(slots: impl Iterator<Item = Option<Range<u64>>>) -> Vec<Source> {
     let mut sources = Vec::new();
     for (index, slot) in slots.enumerate() {
@@ -171,10 +173,14 @@ pub(crate) fn complete(
         !input.upload_id.is_empty() && found.label.upload == input.upload_id && found.label.etag == etag
     };
     let finished = || place.entry_at_name().ok()?.filter(is_requested);
-    let assembled = finished().map_or_else(|| assemble(call, &place, &find()?, listed), Ok);
+    let assembled = match finished() {
+        Some(object) => Ok(object),
+        None => find().and_then(|upload| assemble(call, &place, &upload, listed)),
+    };
     let object = match assembled {
         Ok(object) => object,
-        // The first request may have completed the upload, or another may have aborted it.
+        // If the first request has completed the upload meanwhile, its object is the result. If another has aborted the
+        // upload, the error of `find` says so better than that of the assembly.
         Err(error) => finished().ok_or_else(|| find().err().unwrap_or(error))?,
     };
     if let Ok(Err(error)) = find().map(|upload| upload.discard()) {

@@ -94,6 +94,7 @@ pub(crate) struct Claim {
 
 fn parse_time(text: &str) -> S3Result<Timestamp> {
     let parse = || {
+        // `20130524T000000Z` becomes `2013-05-24T00:00:00Z`, which `s3s` can parse.
         let part = |from, to| text.get(from..to);
         let full =
             format!("{}-{}-{}:{}:{}", part(0, 4)?, part(4, 6)?, part(6, 11)?, part(11, 13)?, text.get(13..)?);
@@ -209,6 +210,7 @@ impl Claim {
             "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" | "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER" => {
                 Payload::Chunked(Some(Chain { key, context, previous: self.signature }))
             }
+            // This is the body's SHA-256, in hexadecimal digits.
             hash if hash.len() == 64 => Payload::Whole(hash.to_ascii_lowercase()),
             _ => return Err(s3_error!(InvalidArgument, "The gateway does not know this {PAYLOAD_HEADER}.")),
         })

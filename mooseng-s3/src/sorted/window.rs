@@ -37,6 +37,7 @@ impl Window {
         self.text.len() + size_of_val(&self.starts[..])
     }
 
+    /// Appends a name, if the window covers it. `sort` must follow before the names are read.
     pub(super) fn add(&mut self, name: &str, bytes_max: usize) {
         if self.covers(name.as_bytes()) {
             self.starts.push(self.text.len() as u32);
@@ -83,6 +84,7 @@ impl Window {
         self.bytes() + self.bytes() / CHANGED_SHARE + self.changes_max() * CHANGE_BYTES
     }
 
+    /// Returns the number of changes above which they are merged into `text`.
     fn changes_max(&self) -> usize {
         CHANGES_MIN.max(self.starts.len() / CHANGED_SHARE)
     }
