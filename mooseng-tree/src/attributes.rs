@@ -93,7 +93,7 @@ fn xattr(path: &Path, name: &[u8]) -> io::Result<Vec<u8>> {
     Ok(value)
 }
 
-/// Returns `false` if only root may do it.
+/// Returns `true` if a call has succeeded, and `false` if it has failed with `EPERM`, because only root may make it.
 pub(crate) fn if_permitted(result: io::Result<()>) -> io::Result<bool> {
     match result {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => Ok(false),

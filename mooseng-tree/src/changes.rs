@@ -85,6 +85,7 @@ impl Changes {
         let mut found = Vec::new();
         for (name, stat) in old.list()? {
             let other = others.remove(&name);
+            // A name that leads into another cell is not compared.
             let is_junction = |other: &Metadata| {
                 InodeId::from_raw(other.ino()).cell() != InodeId::from_raw(stat.ino()).cell()
             };
@@ -93,7 +94,8 @@ impl Changes {
                     && !self.0.contains(&stat.ino())
                     && !is_touched(&stat, other)
             };
-            if !other.as_ref().is_some_and(|other| is_junction(other) || is_equal(other)) {
+            let is_skipped = other.as_ref().is_some_and(|other| is_junction(other) || is_equal(other));
+            if !is_skipped {
                 found.push((name, Some(stat), other));
             }
         }
@@ -139,6 +141,7 @@ pub(crate) fn compare(old: Option<&Object>, new: Option<&Object>) -> Result<Vec<
     Ok(lines)
 }
 
+/// Whether the mtime, the length, an owner or the mode differs. The set-ID bits are not compared.
 fn is_rewritten(old: &Metadata, new: &Metadata) -> bool {
     let facts = |stat: &Metadata| {
         (stat.mtime(), stat.mtime_nsec(), stat.len(), stat.uid(), stat.gid(), stat.mode() & 0o1777)
@@ -146,6 +149,7 @@ fn is_rewritten(old: &Metadata, new: &Metadata) -> bool {
     facts(old) != facts(new)
 }
 
+/// Like `is_rewritten`, but a different ctime counts too.
 fn is_touched(old: &Metadata, new: &Metadata) -> bool {
     (old.ctime(), old.ctime_nsec()) != (new.ctime(), new.ctime_nsec()) || is_rewritten(old, new)
 }
@@ -172,7 +176,8 @@ impl Walk<'_> {
         if is_renamed {
             self.lines.push((paths[OLD].clone(), Change::Renamed(paths[NEW].clone())));
         }
-        // A rename alone changes the ctime, and a directory is also reported for changes below it.
+        // Beyond `is_rewritten`, two signs show a modification. A new ctime does, except after a rename, which changes
+        // it anyway. A report of the masters does for a file, but a directory is also reported for changes below it.
         if is_rewritten(old, new) || (!is_renamed && is_touched(old, new)) || (is_reported && old.is_file()) {
             self.lines.push((paths[NEW].clone(), Change::Modified));
         }
@@ -184,7 +189,9 @@ impl Walk<'_> {
     /// Handles an object that only one side has at this path. If the other side has it unpaired, it was renamed;
     /// otherwise it becomes unpaired itself.
     fn found(&mut self, side: usize, path: PathBuf, stat: Metadata) {
-        match self.unpaired[1 - side].get_mut(&identity(&stat)).and_then(Vec::pop) {
+        let other_side = if side == OLD { NEW } else { OLD };
+        let counterpart = self.unpaired[other_side].get_mut(&identity(&stat)).and_then(Vec::pop);
+        match counterpart {
             Some((other_path, other)) if side == OLD => self.pair([path, other_path], [&stat, &other], true),
             Some((other_path, other)) => self.pair([other_path, path], [&other, &stat], true),
             None => self.unpaired[side].entry(identity(&stat)).or_default().push((path, stat)),

@@ -27,6 +27,8 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
+    /// Opens a directory. The added `.` makes it follow a symbolic link at the end of this path, which `enter` does
+    /// not.
     pub(crate) fn open(path: &Path) -> Result<Self> {
         Self::at(&path.join("."), path.to_owned())
     }
@@ -79,7 +81,8 @@ impl Directory {
         }
     }
 
-    /// Returns the entries, without those that vanish meanwhile.
+    /// Returns the entries, without those that vanish meanwhile. An entry of a snapshot cannot vanish by itself, so a
+    /// missing one is an error.
     pub(crate) fn list(&self) -> Result<BTreeMap<OsString, Metadata>> {
         let describe = |entry: fs::DirEntry| match entry.metadata() {
             Err(error)

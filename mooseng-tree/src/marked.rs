@@ -1,4 +1,7 @@
 //! The snapshots of MooseFS: clones with a mark, which merge into existing directories, and their removal.
+//!
+//! The *mark* is an extended attribute by which `mfsrmsnapshot` recognises what `mfsmakesnapshot` has made. It lapses
+//! when the object's modification time changes.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -49,6 +52,7 @@ pub fn remove(path: &Path, partly: Partly, observer: &dyn Observer) -> Result<bo
             return Ok(true);
         }
         let (parent, name) = split(path)?;
+        // If no mark could be renewed, a second attempt at the whole tree would fail like the first.
         let renewed = dated::renew_marks((&parent, name), observer)?;
         if renewed == 0 && partly == Partly::Nothing {
             return Ok(false);
@@ -58,9 +62,11 @@ pub fn remove(path: &Path, partly: Partly, observer: &dyn Observer) -> Result<bo
     remove().map_err(Error)
 }
 
+/// Has a job of the masters remove the marked objects, or else does so through the mount. Returns whether that was all.
 fn remove_marked(path: &Path, partly: Partly, observer: &dyn Observer) -> Result<bool> {
     let scope =
         if partly == Partly::Nothing { schema::RemoveScope::Marked } else { schema::RemoveScope::MarkedPart };
+    // With `Partly::Nothing`, a first sweep checks that the whole tree can be removed.
     let by_calls = || {
         Ok((partly == Partly::MarkedPart || sweep_tree(path, Sweep::Check)?)
             && sweep_tree(path, Sweep::Remove)?)
@@ -78,8 +84,10 @@ fn require(is_met: bool, errno: Errno) -> Result<()> {
 
 fn clone(source: &Path, to: &Path, style: Style, overwrites: bool, observer: &dyn Observer) -> Result<()> {
     let original = source.symlink_metadata()?;
-    require(!to.symlink_metadata().is_ok_and(|stat| stat.ino() == original.ino()), Errno::INVAL)?;
-    require(!original.is_dir() || !to.starts_with(source.canonicalize()?), Errno::INVAL)?;
+    let is_onto_itself = to.symlink_metadata().is_ok_and(|stat| stat.ino() == original.ino());
+    require(!is_onto_itself, Errno::INVAL)?;
+    let is_into_itself = original.is_dir() && to.starts_with(source.canonicalize()?);
+    require(!is_into_itself, Errno::INVAL)?;
     let existing = if overwrites { schema::CloneExisting::Overwrite } else { schema::CloneExisting::Merge };
     let Style { splits_links, marks, umask } = style;
     let options =
@@ -96,13 +104,14 @@ fn clone(source: &Path, to: &Path, style: Style, overwrites: bool, observer: &dy
             result => return result.map(drop),
         }
     }
-    let before = to.symlink_metadata().ok().filter(Metadata::is_dir);
-    let (parent, name) = if before.is_some() { (Directory::open(to)?, ".".as_ref()) } else { split(to)? };
+    // Without a job, this process makes the copy through the mount.
+    let has_directory = to.symlink_metadata().is_ok_and(|stat| stat.is_dir());
+    let (parent, name) = if has_directory { (Directory::open(to)?, ".".as_ref()) } else { split(to)? };
     with_frozen(source, &parent, observer, |from, old_name| {
         let from = (from, old_name);
         let to = (&parent, name);
         check_merge(from, to, overwrites)?;
-        keeping_mark(&parent, before.is_some(), || {
+        keeping_mark(&parent, has_directory, || {
             let links = Stage::new(&parent, observer)?;
             let flags = if overwrites { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
             merge(&Copier::new(&links, style, Fidelity::AsPermitted)?, from, (&links, name), flags)

@@ -79,6 +79,8 @@ impl<'a> Original<'a> {
         self.complete(copy, &copy.symlink_metadata()?)
     }
 
+    /// Gives a copy only what `cp` without `-p` would: the original's permission bits, less the umask. With `marks`, it
+    /// also gets a mark.
     fn complete_as_new(&self, copy: &Path, umask: u32, marks: bool) -> Result<()> {
         if marks {
             // The mark records the modification time. That of a new copy is only this mount's prediction, which the

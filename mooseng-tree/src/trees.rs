@@ -159,6 +159,8 @@ impl Trees {
         const REPETITIONS_MAX: usize = 64;
         let mut name = snapshot::dated_name("before-restore-", SystemClock::default().wall());
         for _ in 1..REPETITIONS_MAX {
+            // A name that the masters refuse, perhaps because it is taken, gets a `+`. Any lasting error is reported by
+            // the creation below.
             if self.masters.check_snapshot(directory, &name).is_ok()
                 && !self.is_used_above(directory, &name)?
             {

@@ -124,10 +124,12 @@ impl Selection {
         for other in present.keys().filter(|key| !self.kept.xattrs.contains_key(*key)) {
             fs.remove_xattr(name, OsStr::from_bytes(other))?;
         }
+        // An attribute that the copy has already is not set again.
         self.kept.xattrs.retain(|key, value| present.get(key) != Some(value));
         self.kept.complete(&target)
     }
 
+    /// Fails if the copy lacks these attributes.
     pub(super) fn compare(mut self, item: &Item<'_>, copy: &Metadata) -> Result<()> {
         self.add_mark(item, copy);
         ensure!(

@@ -1,4 +1,8 @@
 //! Maps a MooseFS class and a trash time to a class of the cluster.
+//!
+//! In MooseFS each object has its own trash time, but here the retention is part of the class. Each MooseFS class
+//! therefore becomes a *base* class, and an object with another trash time gets a *derived* class: the base with that
+//! retention, under a name with the suffix `.trash-`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -54,7 +58,8 @@ fn is_weaker(one: &StorageClass, other: &StorageClass) -> bool {
         .any(|state| one.goal(state).losses_survived() < other.goal(state).losses_survived())
 }
 
-/// Returns a valid name that is the same in every pass.
+/// Returns a valid name for a MooseFS class that is the same in every pass. The name is kept unless it is invalid, is
+/// too long, looks derived, or differs only in letter case from one of the `others`.
 fn rename(name: &str, others: &[String]) -> String {
     let is_taken = others.iter().any(|other| other != name && other.eq_ignore_ascii_case(name));
     if !is_taken && name.len() <= NAME_MAX && ClassName::parse(name).is_ok() && !name.contains(".trash-") {
@@ -105,6 +110,7 @@ impl Transfer<'_> {
         classes.listed.extend(self.options.exclude.iter().map(|pattern| format!("--exclude {pattern}")));
         for Class { mut definition, omissions } in listing {
             let name = rename(&definition.name, &planned);
+            // `old` is the name in MooseFS, here and in the methods below.
             let old = std::mem::replace(&mut definition.name, name.clone());
             for what in &omissions {
                 self.report.omit(&format!("{what} the class {old}"), None);
@@ -135,7 +141,9 @@ impl Transfer<'_> {
         planned: &mut Vec<String>,
     ) -> Result<Option<StorageClass>> {
         let name = class.name.as_str();
-        if !derived::define(name, |_| None).is_some_and(|implied| is_alike(&implied, &class)) {
+        // A name such as `2` implies a definition. If that is the wanted one, the class need not be created here.
+        let is_implied = derived::define(name, |_| None).is_some_and(|implied| is_alike(&implied, &class));
+        if !is_implied {
             if let Err(error) = put(&self.masters, &class, "", self.options.dry_run) {
                 return match error.downcast_ref() {
                     Some(mooseng_admin::Error::Rejected(why)) if !why.contains("already") => {
@@ -160,8 +168,8 @@ impl Transfer<'_> {
     fn update(&self, old: &str, present: StorageClass, wanted: &StorageClass) -> Result<StorageClass> {
         let last: Option<pb::StorageClass> = self.state.get(Table::Classes, old.as_bytes())?;
         let last = last.as_ref().map(StorageClass::try_from).transpose()?;
-        // `last` is the definition that the last pass recorded. If the cluster still has it, no administrator has
-        // changed it.
+        // `last` is the definition that the last pass recorded. If `wanted` differs from it, MooseFS has changed the
+        // class. If the cluster still has it, no administrator has changed it there.
         if last.is_some_and(|last| last != *wanted && is_alike(&last, &present)) {
             if !self.is_whole && is_weaker(wanted, &present) {
                 let what = format!(
@@ -195,8 +203,9 @@ impl Transfer<'_> {
 }
 
 impl Classes {
-    /// Whether unchanged files may lack their class: MooseFS renames one without a change of their ctime, its name may then
-    /// be used again, and an earlier pass may have ignored classes or excluded the files.
+    /// Whether the copies of unchanged files may have the wrong class. That is so if there are copies, and the earlier
+    /// pass ignored classes, or had a class or an exclusion that this pass lacks. MooseFS renames a class without a
+    /// change of its files' ctime, and its name may then be used again.
     pub(super) fn may_be_outdated(&self, state: &State) -> Result<bool> {
         let earlier: Option<Names> = state.get(Table::ClassNames, &[])?;
         Ok(!self.listed.is_empty()

@@ -1,4 +1,7 @@
 //! Creates and updates copies.
+//!
+//! An *item* is an object of the source, and `item.copy` is whatever has its name at the destination. Its *record*
+//! tells which inode an earlier copy went to. If that is the inode at the name, the item has its *own* copy.
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -32,6 +35,7 @@ impl Visitor for Copy {
         if job.checks_all_classes && item.is_unchanged() {
             return set_class(job, item);
         }
+        // A file with several names may only need a link to the copy of another name.
         if item.stat.nlink() > 1 && link(job, item)? {
             return Ok(());
         }
@@ -43,11 +47,13 @@ impl Visitor for Copy {
         // A change in place reaches all names of a copy. One with several names is therefore replaced instead, if it
         // may belong to an unrelated file or if one of its names may be excluded.
         let owns_all_names = item.has_own_copy() && job.excluded.is_empty();
-        if let Some(copy) = item.copy
-            && !(item.is_like(&copy)? && (copy.nlink == 1 || owns_all_names))
-        {
-            clear(job, item)?;
+        if let Some(copy) = item.copy {
+            let can_change_in_place = item.is_like(&copy)? && (copy.nlink == 1 || owns_all_names);
+            if !can_change_in_place {
+                clear(job, item)?;
+            }
         }
+        // A file that is not the item's own copy is taken over, which voids the record of any other source that has it.
         if let Some(copy) = item.copy
             && !item.has_own_copy()
         {
@@ -133,10 +139,11 @@ fn clear(job: &Job<'_>, item: &mut Item<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Links the name to the copy of another, if there is one. Returns whether that copy is up to date.
+/// Makes the item's name a hard link to the recorded copy of the same source inode, if that is under another name.
+/// Returns whether the item has an up-to-date copy afterwards.
 fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
     let Some(record) = item.record.clone() else { return Ok(false) };
-    let first = as_path(&record.path);
+    let first_name = as_path(&record.path);
     let has_stamp = record.stamp == stamp(&item.stat);
     // The source may have reused the inode number.
     let is_same = || {
@@ -147,7 +154,7 @@ fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
     };
     if !item.has_own_copy()
         && is_same()
-        && let Some(copy) = job.destination.find(first).filter(|copy| copy.inode.raw() == record.inode)
+        && let Some(copy) = job.destination.find(first_name).filter(|copy| copy.inode.raw() == record.inode)
     {
         if copy.inode.cell() != item.fs()?.metadata(".")?.inode.cell() {
             job.report.omit("hard links between cells", Some(&item.shown()));
@@ -155,11 +162,11 @@ fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
         }
         let existed = item.copy.is_some();
         clear(job, item)?;
-        let linked = job.destination.tree()?.hard_link(first, item.path());
+        let linked = job.destination.tree()?.hard_link(first_name, item.path());
         item.copy = if_found(item.fs()?.metadata(&item.name))?;
         // The claim on the inode does not keep another thread from replacing a directory above the first name. The link
         // may then have failed or lead to another file, so the item is copied instead.
-        if !item.has_own_copy() && job.destination.find(first).is_none_or(|now| now.inode != copy.inode) {
+        if !item.has_own_copy() && job.destination.find(first_name).is_none_or(|now| now.inode != copy.inode) {
             return clear(job, item).map(|()| false);
         }
         linked.context("cannot link it to its other name")?;

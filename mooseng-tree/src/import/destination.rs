@@ -84,6 +84,7 @@ impl Destination {
                 escape::path(mounted)
             );
         }
+        // They overlap if the source is the destination or above it, or if the destination is above the source.
         let overlaps = above.iter().any(|ancestor| is_same(source, ancestor))
             || found.is_some_and(|directory| source.ancestors().any(|local| is_same(local, &directory)));
         ensure!(!overlaps, "the source and the destination overlap");

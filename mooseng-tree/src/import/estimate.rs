@@ -27,6 +27,7 @@ fn count_once(job: &Job<'_>, key: &[u8]) -> Result<bool> {
     Ok(counted != Some(job.pass))
 }
 
+/// Counts an object and its metadata, and reports the attributes and the class that its copy could not get.
 fn examine(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
     let attributes = Selection::of(job, item)?;
     attributes.report_omissions(job, item);
@@ -56,11 +57,15 @@ impl Visitor for Estimate {
         );
         ensure!(item.stat.len() <= FILE_SIZE_MAX, "it is too large");
         examine(job, item)?;
-        if !item.stat.is_file()
-            || item.looks_unchanged()
-            || (item.stat.nlink() > 1 && !count_once(job, &item.stat.ino().to_be_bytes())?)
-        {
+        if !item.stat.is_file() || item.looks_unchanged() {
             return Ok(());
+        }
+        // A file with several names needs its space only once.
+        if item.stat.nlink() > 1 {
+            let is_first_name = count_once(job, &item.stat.ino().to_be_bytes())?;
+            if !is_first_name {
+                return Ok(());
+            }
         }
         let source = item.open()?;
         let bytes = match &item.moosefs.chunks {

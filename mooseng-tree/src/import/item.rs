@@ -35,6 +35,7 @@ pub(super) struct Item<'a> {
     pub(super) stat: fs::Metadata,
     /// The ACLs on MooseFS, which does not list them among the extended attributes.
     pub(super) acls: Xattrs,
+    /// What the state has recorded about the last copy of this source inode.
     pub(super) record: Option<Record>,
     /// What has its name at the destination.
     pub(super) copy: Option<Metadata>,
@@ -141,15 +142,16 @@ impl Item<'_> {
 
     /// Whether its name leads to the recorded copy.
     pub(super) fn has_own_copy(&self) -> bool {
-        self.record.as_ref().zip(self.copy).is_some_and(|(record, copy)| record.inode == copy.inode.raw())
+        let (Some(record), Some(copy)) = (&self.record, &self.copy) else { return false };
+        record.inode == copy.inode.raw()
     }
 
     /// Whether the source's stamp and the copy are as recorded.
     pub(super) fn looks_unchanged(&self) -> bool {
-        self.record.as_ref().zip(self.copy).is_some_and(|(record, copy)| {
-            (record.stamp, record.acls, record.fingerprint)
-                == (stamp(&self.stat), self.acl_hash(), Some(fingerprint(&copy)))
-        })
+        let (Some(record), Some(copy)) = (&self.record, &self.copy) else { return false };
+        record.stamp == stamp(&self.stat)
+            && record.acls == self.acl_hash()
+            && record.fingerprint == Some(fingerprint(copy))
     }
 
     /// Whether a pass may skip it. A stamp that was recent when it was recorded does not count: timestamps are coarse,

@@ -63,7 +63,8 @@ pub(super) struct Job<'a> {
     pub(super) source: PathBuf,
     pub(super) device: u64,
     pub(super) excluded: Excluded,
-    /// Whether the source is MooseFS, also with `--posix-only`.
+    /// Whether the source is MooseFS, which does not list ACLs among the extended attributes. Unlike `moosefs`, this is
+    /// also set with `--posix-only`.
     pub(super) hides_acls: bool,
     pub(super) moosefs: Option<MooseFs>,
     pub(super) classes: Classes,
@@ -113,6 +114,8 @@ impl<'a> Job<'a> {
         let moosefs = (hides_acls && !options.posix_only).then(MooseFs::find_tools).transpose()?;
         let state = State::open(options.state.as_deref(), &source, &options.destination)?;
         let destination = Destination::open(options, &source, &state.directory)?;
+        // An empty source may be a mount point without its mount. It is accepted only without `--delete`, and with an
+        // empty destination.
         ensure!(
             has_entries
                 || (!options.delete && destination.find(".".as_ref()).is_none_or(|copy| copy.size == 0)),
@@ -188,6 +191,7 @@ impl<'a> Job<'a> {
         {
             self.fatal.get_or_init(|| "the source is no longer mounted".into());
         } else if self.check().is_ok() {
+            // While the pass is stopping, no further failure is listed.
             self.report.fail(shown, error);
         }
     }
@@ -226,7 +230,8 @@ impl<'a> Job<'a> {
         self.check()
     }
 
-    /// Whether an object's last change precedes this pass, so that another would alter its stamp.
+    /// Whether an object's last change clearly precedes this pass. Any further change then gets another ctime, and so
+    /// alters the object's stamp.
     pub(super) fn is_settled(&self, stat: &fs::Metadata) -> bool {
         stat.ctime() < self.settled_before_s
     }

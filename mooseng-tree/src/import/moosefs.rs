@@ -67,7 +67,8 @@ impl Description {
 pub(super) struct MooseFs(PathBuf);
 
 impl MooseFs {
-    /// Whether a canonical path is on a MooseFS mount, whose root has a hidden file with a reserved inode number.
+    /// Whether a canonical path is on a MooseFS mount. The root of one has the hidden file `.masterinfo`, with a
+    /// reserved inode number of the form `0x7fffXXXX`.
     pub(super) fn holds(path: &Path) -> bool {
         crate::mount::mount_point(path).is_some_and(|root| {
             root.join(".masterinfo").symlink_metadata().is_ok_and(|stat| stat.ino() >> 16 == 0x7fff)
@@ -138,8 +139,9 @@ impl MooseFs {
 
     /// Describes entries of a directory. Only files and directories have anything to describe.
     pub(super) fn describe(&self, directory: &Path, subjects: &[Subject<'_>]) -> Vec<Result<Description>> {
+        // Each group is one run of a tool: up to `NAMES_MAX` neighbours, or a single file above `BYTES_MAX`.
         let groups: Vec<_> = subjects
-            .chunk_by(|one, other| one.stat.len().max(other.stat.len()) <= BYTES_MAX)
+            .chunk_by(|one, other| one.stat.len() <= BYTES_MAX && other.stat.len() <= BYTES_MAX)
             .flat_map(|group| group.chunks(NAMES_MAX))
             .collect();
         groups

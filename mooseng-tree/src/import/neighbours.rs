@@ -1,4 +1,5 @@
-//! The destinations of the other imports with the same state. Their trees may have moved, and then belong to the users.
+//! The destinations of the other imports that keep their state in the same place. Users may already have moved to
+//! such a tree and changed it, so this import must not overwrite it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ pub(super) struct Neighbours(Vec<(PathBuf, String)>);
 impl Neighbours {
     /// Finds the imports into other directories than `own`.
     pub(super) fn find(state: &State, own: Option<&Metadata>) -> Self {
+        // A state that cannot be read counts as no import.
         let states = state.directory.parent().and_then(|parent| fs::read_dir(parent).ok());
         let others = states
             .into_iter()

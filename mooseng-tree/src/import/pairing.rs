@@ -59,7 +59,9 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
         excluded: Vec::new(),
     };
     let earlier = job.state.get::<Pairing>(Table::Pairing, &[])?;
-    // `doubt` is the reason to refuse the pass. If there is none, `present` is recorded for the next pass.
+    // `doubt` is the reason to refuse the pass. If there is none, `present` is recorded for the next pass. An empty
+    // destination has nothing to lose. One that earlier passes have filled must have the same source. Any other has
+    // content of unknown origin, which must look like a copy of the source.
     let mut doubt = match earlier {
         _ if job.options.force || tree.metadata(".")?.size == 0 => None,
         Some(earlier) if earlier.destination_inode == present.destination_inode => {
@@ -108,7 +110,8 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Returns an object of the destination that only `dropped` patterns match. It may be a tree that has moved already.
+/// Returns an object of the destination that only `dropped` patterns match, so that this pass would change it. It may
+/// be a tree to which users have moved already.
 fn first_exposed(
     job: &Job<'_>,
     copy: &FileSystem,
@@ -174,7 +177,8 @@ pub(super) fn check_directory(job: &Job<'_>, level: &Level, name: &OsStr, stat: 
     Ok(())
 }
 
-/// Must precede a deletion in the copy of a tree. Only `--force` gives up the mounts that passes have seen in it.
+/// Must precede a deletion in the copy of a tree. It fails if a pass has seen a mount point in that tree, because the
+/// source may lack the files only while that is unmounted. With `--force`, it forgets those mount points instead.
 pub(super) fn release_mount_points(job: &Job<'_>, tree: &Path) -> Result<()> {
     for row in job.state.scan::<()>(Table::MountPoints, &mount_key(tree)) {
         let (key, ()) = row?;
@@ -215,7 +219,8 @@ fn other_source(job: &Job<'_>, earlier: &Pairing, present: &Pairing) -> Option<S
     })
 }
 
-/// Whether a release that recorded no pairing has copied the same directories.
+/// Whether a release that recorded no pairing has copied the same directories. Either it has a record of the top
+/// directory, or it was killed. The latter is weaker evidence, and does not suffice for `--delete`.
 fn has_older_state(job: &Job<'_>, present: &Pairing) -> Result<bool> {
     let was_killed = !job.options.delete && job.state.get::<()>(Table::Running, &[])?.is_some();
     Ok(was_killed

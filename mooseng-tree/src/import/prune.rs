@@ -26,6 +26,7 @@ pub(super) fn find(job: &Job<'_>, level: &Level, present: u64, verifies: bool) -
         let name = entry.file_name().to_owned();
         let shown = level.source.shown.join(&name);
         let path = level.path.join(&name);
+        // An entry is not extra if its name alone excludes it, if the source has it, or if an exclusion protects it.
         if job.excluded.has(&path, false)
             || if_found(level.source.entry(&name).symlink_metadata())?.is_some()
             || is_spared(job, fs, &path, &entry.metadata()?)?
@@ -46,7 +47,7 @@ pub(super) fn find(job: &Job<'_>, level: &Level, present: u64, verifies: bool) -
     Ok(())
 }
 
-/// Whether an entry of `fs` is excluded, or is a directory that remains only for what is.
+/// Whether an entry of `fs` is excluded, or is a directory that has entries, all of which are spared.
 fn is_spared(job: &Job<'_>, fs: &FileSystem, path: &Path, copy: &Metadata) -> Result<bool> {
     if job.excluded.has(path, copy.is_dir()) {
         return Ok(true);
@@ -86,6 +87,7 @@ fn delete(job: &Job<'_>, path: &Path) -> Result<()> {
     let fs = parent.iter().try_fold(job.destination.tree()?.clone(), |fs, name| fs.with_root(name))?;
     let Some(copy) = if_found(fs.metadata(name))? else { return Ok(()) };
     pairing::release_mount_points(job, path)?;
+    // The parent has its final attributes by now, so its mode and mtime are restored after the removal.
     let before = fs.metadata(".")?;
     attributes::make_writable(&fs, ".".as_ref(), &before)?;
     let removed = remove(job, &fs, path, &copy).map(|_| job.report.count(|totals| totals.deleted += 1));

@@ -38,12 +38,12 @@ fn convert(quota: &Quota, copies: u64) -> SetQuotaRequest {
     };
     let [soft_inodes, soft_bytes] = limits(quota.soft);
     let [hard_inodes, hard_bytes] = limits(quota.hard);
-    // A soft limit above the hard one has no effect.
-    let below = |soft: Option<u64>, hard: Option<u64>| if soft > hard { Some(UNLIMITED) } else { soft };
+    // A soft limit above the hard one would have no effect, so it is dropped.
+    let effective = |soft: Option<u64>, hard: Option<u64>| if soft > hard { Some(UNLIMITED) } else { soft };
     SetQuotaRequest {
-        soft_inodes: below(soft_inodes, hard_inodes),
+        soft_inodes: effective(soft_inodes, hard_inodes),
         hard_inodes,
-        soft_bytes: below(soft_bytes, hard_bytes),
+        soft_bytes: effective(soft_bytes, hard_bytes),
         hard_bytes,
         grace_s: quota.grace_s,
         counts_allocated: quota.limits(SIZES).then_some(true),
@@ -119,6 +119,7 @@ pub(super) fn compare(job: &Job<'_>, item: &Item<'_>, inode: u64) -> Result<()> 
         Ok(cells.owner(inode).call_leader(&GetQuotasRequest { inode, owners: false })?)
     })?;
     let own = reply.quotas.iter().find(|quota| quota.account.is_some_and(|account| account.id == inode));
+    // The soft and the hard limit, each as inodes and bytes.
     let found =
         own.map(|quota| [quota.soft, quota.hard].map(|limit| limit.map(|limit| (limit.inodes, limit.bytes))));
     ensure!(

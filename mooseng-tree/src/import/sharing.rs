@@ -122,9 +122,9 @@ fn offers(job: &Job<'_>, item: &Item<'_>, own: u64) -> Result<Vec<SharedRange>> 
         // A copy that is being updated keeps the chunks that it has.
         let held: Option<ChunkLocation> =
             job.state.get(Table::Chunks, &[&key(chunk)[..], &item.stat.ino().to_be_bytes()].concat())?;
-        if held
-            .zip(item.record.as_ref())
-            .is_some_and(|(held, record)| record.inode == own && record.pass == held.pass)
+        if let (Some(held), Some(record)) = (held, &item.record)
+            && record.inode == own
+            && record.pass == held.pass
         {
             continue;
         }
@@ -151,6 +151,7 @@ pub(super) fn share(job: &Job<'_>, item: &Item<'_>, copy: &File) -> Result<Vec<R
     let own_class = fs.class(copy)?;
     let mut class = own_class.clone();
     for SharedRange { record, from, range } in offers {
+        // The donor is the earlier copy. If it cannot be opened, the caller copies the range from the source.
         let Ok(donor) = fs.open(as_path(&record.path)) else { continue };
         if donor.metadata()?.inode.cell() != copy.metadata()?.inode.cell() {
             job.report.omit("the sharing of data between cells", Some(&item.shown()));
@@ -165,9 +166,11 @@ pub(super) fn share(job: &Job<'_>, item: &Item<'_>, copy: &File) -> Result<Vec<R
         }
         donor.prefer_sharing();
         let mut at = range.start;
-        while at < range.end
-            && let count @ 1.. = copy.copy_range(&donor, from + (at - range.start), at, range.end - at)?
-        {
+        while at < range.end {
+            let count = copy.copy_range(&donor, from + (at - range.start), at, range.end - at)?;
+            if count == 0 {
+                break;
+            }
             at += count;
         }
         job.report.count(|totals| totals.shared_bytes += at - range.start);

@@ -100,12 +100,13 @@ impl State {
         let directory = std::path::absolute(parent)?
             .join(format!("import-{:016x}", xxh3_64(&[as_bytes(source), as_bytes(destination)].join(&0))));
         let shown = escape::path(&directory);
-        let is_inside = directory
+        // The directory may not exist yet, so its nearest existing ancestor is examined.
+        let is_in_source = directory
             .ancestors()
             .find_map(|ancestor| ancestor.canonicalize().ok())
             .is_some_and(|real| real.starts_with(source));
         ensure!(
-            !is_inside && !crate::mount::is_on_mount(&directory),
+            !is_in_source && !crate::mount::is_on_mount(&directory),
             "{shown} is in the source or the cluster: name a local directory with --state"
         );
         let advice = || format!("cannot use {shown}; remove it, or name another directory with --state");

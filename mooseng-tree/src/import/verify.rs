@@ -25,6 +25,7 @@ fn compare(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
         })?;
     }
     let can_be_linked = |record: &Record| InodeId::from_raw(record.inode).cell() == copy.inode.cell();
+    // A file with several names must lead to the recorded copy, unless there is none, or that is in another cell.
     ensure!(
         copy.is_dir()
             || item.stat.nlink() == 1

@@ -55,8 +55,10 @@ pub(super) fn run<V: Visitor>(job: &Job<'_>, visitor: &V) -> Result<()> {
 }
 
 impl<V: Visitor> Walk<'_, V> {
-    /// Visits some entries of a directory. Returns a lower bound on how many of them the destination has afterwards.
+    /// Visits some entries of a directory. `uniform` has the MooseFS values that all objects in its tree share. Returns
+    /// a lower bound on how many of the entries the destination has afterwards.
     fn batch(&self, level: &Level, uniform: &Values, names: &[OsString]) -> u64 {
+        // An entry that fails, or is excluded, is left out.
         let examine = |name: &OsString| self.unless_failed(level, name, None, self.examine(level, name))?;
         let items: Vec<Item<'_>> = names.par_iter().filter_map(examine).collect();
         let visits_all = V::VERIFIES || (self.job.checks_all_classes && !self.job.options.dry_run);
@@ -65,6 +67,7 @@ impl<V: Visitor> Walk<'_, V> {
         let skipped = skipped.len() as u64;
         self.job.report.count(|totals| totals.objects += skipped);
         let descriptions = self.describe(level, uniform, &due);
+        // Returns the item's copy, if it has one after a successful visit.
         let visit = |(mut item, description): (Item<'_>, Result<Description>)| {
             let visited = self.job.check().and_then(|()| {
                 item.moosefs = description?;
@@ -80,7 +83,8 @@ impl<V: Visitor> Walk<'_, V> {
         skipped + due.into_par_iter().zip(descriptions).with_max_len(1).filter_map(visit).count() as u64
     }
 
-    /// Reports an error, unless the object has left the source meanwhile.
+    /// Returns the value of a result, or reports its error. An error is not reported if the name has left the source
+    /// meanwhile, or leads to another inode than `inode`.
     fn unless_failed<T>(
         &self,
         level: &Level,

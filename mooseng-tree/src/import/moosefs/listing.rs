@@ -72,11 +72,13 @@ impl<'a> Fields<'a> {
     }
 }
 
+/// Parses a class of MooseFS 3. Its name precedes the last ` : ` before the fields, which begin with `admin_only`.
 fn line(text: &str) -> Option<Class> {
     let (head, fields) = text.split_at(text.rfind(" ; admin_only: ")?);
     Fields(fields.split(" ; ").collect()).class(head.rsplit_once(" : ")?.0, "")
 }
 
+/// Parses a class of MooseFS 4: a line with its name, and then indented lines with its fields.
 fn paragraph(text: &str) -> Option<Class> {
     let mut lines = text.lines();
     let name = lines.next()?.strip_prefix("name: ")?;

@@ -44,6 +44,8 @@ pub(super) fn answers(mut output: &[u8], names: &[&OsStr]) -> Option<Vec<String>
     if output.starts_with(b"mfsgettrashtime is deprecated") {
         output = &output[output.iter().position(|byte| *byte == b'\n')? + 1..];
     }
+    // Removes one answer from the start of `output`. It follows `./NAME:`, and ends before the next line that begins
+    // with `./`.
     let take = |name: &&OsStr| {
         let rest = output.strip_prefix(b"./")?.strip_prefix(name.as_bytes())?.strip_prefix(b":")?;
         let end = rest.windows(3).position(|bytes| bytes == b"\n./").map_or(rest.len(), |at| at + 1);
@@ -68,6 +70,7 @@ pub(super) fn quota(text: &str) -> Option<Quota> {
             lines.next()?.trim().strip_prefix(resource)?.split('|').map(str::trim).collect();
         // MooseFS 4 adds percentages.
         let (["", used, soft, hard, ""] | ["", used, soft, _, hard, _, ""]) = cells[..] else { return None };
+        // Returns `Some(None)` for `-`, which means no limit, and `None` for a cell that is no number.
         let limit = |cell: &str| (cell != "-").then(|| cell.parse()).transpose().ok();
         quota.used[at] = used.parse().ok()?;
         quota.soft[at] = limit(soft)?;
@@ -79,7 +82,8 @@ pub(super) fn quota(text: &str) -> Option<Quota> {
 /// Returns the value that all objects have, according to a recursive answer about a tree of this many objects; `None`
 /// if they differ, or if the answer is not understood.
 pub(super) fn uniform(text: &str, objects: u64) -> Option<String> {
-    let mut only = None;
+    // The value of the lines so far that count any object.
+    let mut only: Option<&str> = None;
     let mut total = 0;
     let mut are_flags = false;
     let mut lines = text.lines().skip(1);
@@ -95,8 +99,11 @@ pub(super) fn uniform(text: &str, objects: u64) -> Option<String> {
             .find_map(|prefix| label.strip_prefix(prefix))?
             .trim();
         let count: u64 = count.trim().parse().ok()?;
-        if count > 0 && *only.get_or_insert(value) != value {
-            return None;
+        if count > 0 {
+            if only.is_some_and(|earlier| earlier != value) {
+                return None;
+            }
+            only = Some(value);
         }
         total += count;
         are_flags = label.starts_with("attribute");
