@@ -126,6 +126,7 @@ impl Acl {
         }
         let entries: Option<Vec<Entry>> = entries.iter().copied().map(Entry::parse).collect();
         let acl = Self(entries.ok_or(FsError::Invalid)?);
+        // The tags ascend, and only those of named users and groups may repeat.
         let is_valid = rest.is_empty()
             && acl.0.is_sorted_by(|a, b| a.tag < b.tag || a.tag == b.tag && a.tag.is_named())
             && [Tag::Owner, Tag::OwningGroup, Tag::Other].into_iter().all(|tag| acl.get(tag).is_some())

@@ -146,7 +146,8 @@ pub fn master(text: &str) -> Result<String, AddressError> {
 
 fn server(text: &str, default_port: u16) -> Result<String, AddressError> {
     let address = Address::parse(text, default_port)?;
-    if text.trim_start().starts_with('*') || text.trim_start().starts_with(':') && address.is_wildcard() {
+    // `::1` begins with a colon too, but is no wildcard.
+    if text.trim_start().starts_with('*') || (text.trim_start().starts_with(':') && address.is_wildcard()) {
         return Err(AddressError::new(text, "the host is missing"));
     }
     if address.port == 0 {
@@ -173,6 +174,7 @@ fn split(text: &str) -> Result<(&str, Option<&str>), &'static str> {
             _ => Err("write an IPv6 address as in [fd00::1]:9421"),
         };
     }
+    // With more than one colon, the text is an IPv6 address without a port.
     Ok(match text.split_once(':') {
         Some((host, port)) if !port.contains(':') => (host, Some(port)),
         _ => (text, None),

@@ -119,10 +119,10 @@ pub fn chunk_extents(offset: u64, length: u64) -> impl Iterator<Item = ChunkExte
             return None;
         }
         let index = ChunkIndex::of_offset(at)?;
-        let inside = at - index.start();
-        let length = (CHUNK_SIZE - inside).min(end - at);
+        let offset_in_chunk = at - index.start();
+        let length = (CHUNK_SIZE - offset_in_chunk).min(end - at);
         at += length;
-        Some(ChunkExtent { index, offset: inside, length })
+        Some(ChunkExtent { index, offset: offset_in_chunk, length })
     })
 }
 

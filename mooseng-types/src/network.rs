@@ -126,7 +126,8 @@ impl Addresses {
             let fits = |bits: &u32| matches!(span(next, *bits), (first, end) if first == next && end <= last);
             let bits = (0..width(next)).find(fits).unwrap_or(width(next));
             networks.push(Network { address: next, bits });
-            next = match span(next, bits).1 {
+            let (_, network_end) = span(next, bits);
+            next = match network_end {
                 end if end >= last => return Some(networks),
                 IpAddr::V4(end) => Ipv4Addr::from_bits(end.to_bits() + 1).into(),
                 IpAddr::V6(end) => Ipv6Addr::from_bits(end.to_bits() + 1).into(),

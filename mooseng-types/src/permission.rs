@@ -148,6 +148,8 @@ impl Actor<'_> {
         let only_clears_set_id =
             |mode: u16| mode & !object.mode == 0 && (mode ^ object.mode) & !(SET_UID | SET_GID) == 0;
         let is_explicit = |time| matches!(time, Some(SetTime::At(_)));
+        // The uid may not change. Only the owner may set the group, to one of its own, and may set the mode or an
+        // explicit time, with the two exceptions for writers.
         let is_permitted = change.uid.is_none_or(|uid| is_owner && uid == object.uid)
             && change.gid.is_none_or(|gid| is_owner && (gid == object.gid || self.has_gid(gid)))
             && change.mode.is_none_or(|mode| is_owner || (is_file && is_writer && only_clears_set_id(mode)))
@@ -156,6 +158,7 @@ impl Actor<'_> {
         require(is_permitted, FsError::NotPermitted)?;
         let writes = change.size.is_some() || change.atime.is_some() || change.mtime.is_some();
         require(is_writer || !writes, FsError::AccessDenied)?;
+        // A mode from anyone but the owner only clears set-ID bits, as checked above, and so is left as it is.
         let keeps_set_gid = !is_owner || self.has_gid(change.gid.unwrap_or(object.gid));
         Ok(SetAttr {
             mode: change.mode.map(|mode| if keeps_set_gid { mode } else { mode & !SET_GID }),

@@ -85,14 +85,15 @@ pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
         let (number, unit, after) = Decimal::with_unit(rest).ok_or(ParseDurationError)?;
         let is_unit = |name: &&str| name.eq_ignore_ascii_case(unit) && unit != "M";
         let found = UNITS.iter().find(|(names, ns)| names.iter().any(is_unit) && *ns < last_ns);
-        last_ns = found.ok_or(ParseDurationError)?.1;
-        total_ns += number.times(last_ns);
+        let &(_, unit_ns) = found.ok_or(ParseDurationError)?;
+        total_ns += number.times(unit_ns);
+        last_ns = unit_ns;
         if after.is_empty() {
             break;
         }
         rest = after;
     }
-    // Callers convert the result to milliseconds.
+    // Callers convert the result to milliseconds, so it is capped at what a `u64` of those can hold.
     let longest = Duration::from_millis(u64::MAX);
     let seconds = u64::try_from(total_ns / 1_000_000_000).unwrap_or(u64::MAX);
     Ok(Duration::new(seconds, (total_ns % 1_000_000_000) as u32).min(longest))

@@ -15,9 +15,12 @@ impl Goal {
         if goals.len() < 2 {
             return goals.pop().map(|(goal, strictness)| (vec![goal], strictness));
         }
+        // A strictness in the goal overrides the one beside it. It is moved out, so that the comparisons below ignore
+        // it.
         for (goal, own) in &mut goals {
             *own = goal.strictness.take().unwrap_or(*own);
         }
+        // Among goals that survive as many losses, full copies precede an erasure code.
         goals.sort_by_key(|(goal, _)| (Reverse(goal.losses_survived()), goal.code.is_some()));
         let least = goals.iter().map(|(_, strictness)| *strictness).min()?;
         let in_copies =
@@ -39,7 +42,7 @@ impl Goal {
     fn meets(&self, other: &Self) -> bool {
         let is_as_spread = other.distinguish.is_none() || other.distinguish == self.distinguish;
         let is_anywhere = other.copies.iter().all(LabelExpression::is_any);
-        self == other || is_as_spread && is_anywhere && self.losses_survived() >= other.losses_survived()
+        self == other || (is_as_spread && is_anywhere && self.losses_survived() >= other.losses_survived())
     }
 }
 

@@ -55,6 +55,7 @@ impl LabelExpression {
         Self::join(operands.into_iter().flat_map(flat).collect(), Node::AnyOf)
     }
 
+    /// Joins operands by a node of this `kind`. A single operand stands for itself, and none for any server.
     fn join(mut operands: Vec<Self>, kind: fn(Vec<Self>) -> Node) -> Self {
         match operands.pop() {
             Some(last) if operands.is_empty() => last,
@@ -108,6 +109,7 @@ impl LabelExpression {
             Node::AnyOf(operands) if !relaxed(operands).iter().any(Self::is_any) => {
                 Self::any_of(relaxed(operands))
             }
+            // This is a region, a negation that names one, or an "or" with an operand that has become true.
             _ => Self::ANY,
         }
     }

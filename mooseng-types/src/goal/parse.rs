@@ -86,16 +86,16 @@ impl<'a> Parser<'a> {
 
     /// Parses the code after `@`: `8+2`, or the parity count alone.
     fn code(&mut self) -> Result<Code, GoalError> {
-        let many = |expected| GoalProblem::Expected { expected, found: None };
+        let problem = |expected| GoalProblem::Expected { expected, found: None };
         let at = self.at;
-        let first = self.number(ReplicaId::DATA_MAX, &many("at most 32 data shards"))?;
-        let few = many("at most 16 parity shards");
+        let first = self.number(ReplicaId::DATA_MAX, &problem("at most 32 data shards"))?;
+        let too_much_parity = problem("at most 16 parity shards");
         let (data, parity) = if self.takes(b'+') {
-            (first, self.number(ReplicaId::PARITY_MAX, &few)?)
+            (first, self.number(ReplicaId::PARITY_MAX, &too_much_parity)?)
         } else {
             (DATA_SHARDS, first)
         };
-        Code::new(data, parity).ok_or(GoalError::at(at, few))
+        Code::new(data, parity).ok_or(GoalError::at(at, too_much_parity))
     }
 
     /// Parses the servers after a code: for all shards, or for data and parity shards.
@@ -165,6 +165,7 @@ impl<'a> Parser<'a> {
 
     fn term(&mut self, depth: usize) -> Result<LabelExpression, GoalError> {
         const TERM: &str = "a label, ! or [";
+        // `closing` is the bracket that must end the term, with its text for an error; `None` for a negation.
         let closing = match self.peek() {
             Some(b'%') => return self.region(),
             Some(b'!') => None,
@@ -204,6 +205,7 @@ impl<'a> Parser<'a> {
         Label::parse(text).map_err(|_| GoalError::at(at, GoalProblem::Label))
     }
 
+    /// Parses what follows `/`: a failure domain in brackets, as in `[RACK]`, or labels, as in `A-C+ssd`.
     fn distinguish(&mut self) -> Result<Distinguish, GoalError> {
         if self.takes(b'[') {
             let at = self.at;

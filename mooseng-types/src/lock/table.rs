@@ -27,6 +27,7 @@ fn plan(locks: &[Lock], range: LockRange, new: Option<Lock>) -> (Range<usize>, S
     // Adjacent locks are included, because they may merge with the new one.
     let at = overlapping(locks, range.first.saturating_sub(1), range.last + 1);
     let touched = &locks[at.clone()];
+    // `before` and `after` are the parts of the touched locks that lie outside `range`, and so stay.
     let before = touched
         .first()
         .filter(|lock| lock.range.first < range.first)
