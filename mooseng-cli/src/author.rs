@@ -28,7 +28,7 @@ impl Author {
     }
 }
 
-/// The names that users have on this machine.
+/// Caches the names that users have on this machine, by uid.
 #[derive(Debug, Default)]
 pub(crate) struct UserNames(BTreeMap<u32, String>);
 
@@ -38,7 +38,10 @@ impl UserNames {
 
     /// Formats a user by name if it has one, and an unknown one as a dash.
     pub(crate) fn show(&mut self, uid: Option<u32>) -> String {
-        if let Some(uid) = uid.filter(|uid| !self.0.contains_key(uid) && self.0.len() < Self::NAMED_MAX) {
+        if let Some(uid) = uid
+            && !self.0.contains_key(&uid)
+            && self.0.len() < Self::NAMED_MAX
+        {
             let name = accounts::find("passwd", &uid.to_string()).map(|fields| output::name(&fields[0]));
             self.0.insert(uid, name.unwrap_or_else(|| uid.to_string()));
         }

@@ -104,7 +104,8 @@ impl Cells {
         }
     }
 
-    /// Returns those of the covered cells that can hold anything at or below one of these paths from the root.
+    /// Returns those of the covered cells that can hold anything at or below one of these paths from the root. A
+    /// selected cell is always returned.
     pub(crate) fn covering(&self, paths: &[Vec<u8>]) -> Vec<CellId> {
         let holds = |cell: CellId, path: &[u8]| match self.junction(cell) {
             Some(junction) => is_at_or_below(path, &junction.path) || is_at_or_below(&junction.path, path),
@@ -117,7 +118,8 @@ impl Cells {
         self.covered().into_iter().filter(is_wanted).collect()
     }
 
-    /// Like [`Self::silent_below`], for a path from the file system root, which the results show as `local`.
+    /// Like [`Self::silent_below`], for a path from the file system root, which the results show as `local`. A cell is
+    /// *silent* if its leader has not reported recently.
     pub(crate) fn silent_below_root(
         &self,
         path: &[u8],
@@ -125,6 +127,7 @@ impl Cells {
     ) -> anyhow::Result<Vec<(PathBuf, String)>> {
         let mut found = Vec::new();
         for cell in self.silent() {
+            // A silent cell matters only if it is the one that serves its junction.
             let Some(junction) = self.junction(cell).filter(|junction| self.serving(junction) == cell) else {
                 continue;
             };
@@ -133,7 +136,9 @@ impl Cells {
                 return Err(Exit::NoLeader.error(anyhow!("{}: {why}", output::path(local))));
             }
             let below = Path::new(OsStr::from_bytes(&junction.path)).strip_prefix(OsStr::from_bytes(path));
-            found.extend(below.ok().map(|below| (local.join(below), why)));
+            if let Ok(below) = below {
+                found.push((local.join(below), why));
+            }
         }
         Ok(found)
     }

@@ -56,6 +56,7 @@ impl KeyFiles {
         if !self.cluster.exists() {
             return "run this command on a master as root, or use --key-file or --cert-file".into();
         }
+        // A key file that exists must be replaced with `--force`. One that cannot be opened probably only needs root.
         let force = match File::open(&self.admin) {
             Err(error) if error.kind() == ErrorKind::NotFound => "",
             Err(_) => return "run this command as root, or use --key-file or --cert-file".into(),
@@ -78,6 +79,7 @@ pub(super) fn of(target: &Target) -> anyhow::Result<Credentials> {
     }
     if target.key_file.is_none() && target.data.is_none() {
         let machine = Machine::this();
+        // The machine's best credential is used: an administrator's before a client's, and a certificate before a key.
         for role in [Role::Admin, Role::Client] {
             let key = machine.key(role);
             let certificate = machine.certificate(role);

@@ -53,6 +53,7 @@ impl From<health::Finding> for Finding {
 
 /// Returns all problems, errors first. Without a leader, these are the problems that the other masters can see.
 pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<Vec<Finding>> {
+    // The masters withhold the cluster's state from a client of an export. It can only be told that there is no leader.
     anyhow::ensure!(
         !status.is_confined() || status.leader().is_none(),
         "a client of an export sees no health: ask on a master"
@@ -85,7 +86,7 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
             member.role.clone_from(&merged.role);
         }
     }
-    // Without a leader, that finding matters more than a failure to get the map.
+    // Without a leader, a failure to get the cell map is ignored, so that the missing leader is still reported.
     let cells = match super::map_after(masters, status) {
         Err(_) if status.leader().is_none() => None,
         map => Some(map?),

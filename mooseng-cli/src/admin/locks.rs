@@ -1,4 +1,6 @@
 //! Queries the file locks.
+//!
+//! A client with a *delegation* for a file keeps its locks locally, so the leader must ask it for them in a *survey*.
 
 use std::time::Duration;
 
@@ -66,6 +68,7 @@ fn page(masters: &Masters, request: &mut pb::ListLocksRequest) -> anyhow::Result
     let until = clock.monotonic() + REPORT_WAIT;
     loop {
         let page = call_recent(masters, request)?;
+        // The repeated request continues the survey that the first one has started.
         request.survey = page.survey;
         if page.unreported == 0 || clock.monotonic() >= until {
             return Ok(page);
@@ -88,6 +91,8 @@ pub(crate) fn locks(
     let mut all = Vec::new();
     loop {
         let page = page(masters, &mut request)?;
+        // The next page begins after this page's last file. There is none after the final page, or one that did not
+        // advance.
         let last = page.locks.last().map(|lock| lock.inode).filter(|last| !page.end && *last > request.after);
         all.extend(page.locks);
         let Some(last) = last else { break };

@@ -37,6 +37,7 @@ impl OnLocalPath {
         if marked(typed).is_some() || is_on_mount(&whole) || typed == Path::new("/") {
             return Ok(());
         }
+        // An absolute path that does not exist on this machine can only mean the cluster's.
         if typed.is_absolute() && typed.symlink_metadata().is_err() {
             return Ok(());
         }
@@ -86,13 +87,14 @@ pub(crate) fn mounted(typed: &Path) -> Option<PathBuf> {
 /// only before a slash. Any other path is returned as it is.
 pub(crate) fn resolved(typed: &Path) -> anyhow::Result<PathBuf> {
     let Some(whole) = mounted(typed) else { return Ok(typed.to_owned()) };
+    // The first of the ancestors is the path itself. It is skipped unless it counts as a directory.
     let skipped = usize::from(whole.file_name().is_some() && !typed.as_os_str().as_bytes().ends_with(b"/"));
     let real = whole.ancestors().skip(skipped).find_map(|above| resolved_to(&whole, above)).unwrap_or(whole);
     anyhow::ensure!(is_on_mount(&real), outside(&real));
     Ok(real)
 }
 
-/// Returns a path whose start, `above`, is resolved.
+/// Returns `whole` with the symbolic links in its ancestor `above` resolved; `None` if that fails.
 fn resolved_to(whole: &Path, above: &Path) -> Option<PathBuf> {
     Some(normalize(&above.canonicalize().ok()?.join(whole.strip_prefix(above).ok()?)))
 }
@@ -153,7 +155,7 @@ pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
         return Ok(path.into_os_string().into_vec());
     }
     let whole = std::path::absolute(path).with_context(|| output::path(path))?;
-    // After a symbolic link, `..` does not undo the name before it.
+    // After a symbolic link, `..` does not undo the name before it, so the path is resolved up to its last `..`.
     let upward = whole.ancestors().find(|above| above.ends_with("..")).filter(|above| is_on_mount(above));
     let real = upward.and_then(|above| resolved_to(&whole, above)).filter(|real| is_on_mount(real));
     let whole = real.unwrap_or_else(|| normalize(&whole));
@@ -163,8 +165,9 @@ pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
     if mooseng_env::mount_table::at(&mount).is_some_and(|entry| entry.options.starts_with("ro,")) {
         refuse_backup_mount(path, &mount)?;
     }
-    let top = mount.metadata().with_context(|| output::path(&mount))?.ino();
-    let mounted = while_scanning(&cells.owner(top), "finding the mounted directory", || cells.path_of(top));
+    // A mount may show any directory of the file system. Its inode number leads to its path from the root.
+    let top_inode = mount.metadata().with_context(|| output::path(&mount))?.ino();
+    let mounted = while_scanning(&cells.owner(top_inode), "finding the mounted directory", || cells.path_of(top_inode));
     let full = mounted.with_context(|| output::path(&mount))?.join(below);
     Ok(normalize(&full).as_os_str().as_bytes().to_vec())
 }
@@ -187,8 +190,8 @@ impl Cells {
         Ok(None)
     }
 
-    /// Returns the local paths and the names of the silent cells below a path on a mount, where a system call would
-    /// wait. Fails if the path is in such a cell.
+    /// Returns the local path of each silent cell below a path on a mount, with a message that names the cell. A system
+    /// call there would wait, because the cell has no leader. Fails if the path itself is in such a cell.
     pub(crate) fn silent_below(&self, local: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
         if self.silent().is_empty() {
             return Ok(Vec::new());
@@ -205,6 +208,7 @@ impl Cells {
     pub(crate) fn place_from_root(&self, path: Vec<u8>) -> (Masters, Vec<u8>) {
         let (serving, below) = self.locate(&path);
         let junction = self.junction_at(&path).map(|junction| junction.id);
+        // `--cell` applies only if that cell is at the path's junction, as a mirror or a member.
         let selected =
             self.selected.filter(|cell| self.junction(*cell).is_some_and(|own| Some(own.id) == junction));
         (selected.map_or(serving, |cell| self.masters(cell)), below)

@@ -42,6 +42,7 @@ pub(crate) struct SecurityArgs {
 /// The options, with their files read and checked.
 #[derive(Default)]
 pub(crate) struct Choices {
+    /// The CA to import, parsed and as the leader is sent it; `None` keeps the cluster's own.
     authority: Option<(Authority, pb::NewAuthority)>,
     plaintext: bool,
 }
@@ -99,6 +100,7 @@ impl Choices {
         for (path, name) in clients {
             issue_client(masters, &policy, path, name)?;
         }
+        // After an import, the former CA is retired. The leader may refuse that at first, so the request is repeated.
         if self.authority.is_some()
             && policy.message().authorities.len() > 1
             && let Err(error) = poll(|| change(Change::RetireAuthorities(true)))
@@ -139,6 +141,7 @@ fn settled_policy(masters: &Masters) -> anyhow::Result<Option<pb::SecurityPolicy
 fn issue_client(masters: &Masters, policy: &Policy, path: &Path, name: &str) -> anyhow::Result<()> {
     let stored = IdentityFile::load(path)?;
     let own = stored.as_ref().and_then(|file| Identity::of(&file.chain).ok());
+    // A revoked certificate is not replaced, because that would undo the revocation.
     if own
         .as_ref()
         .is_some_and(|own| policy.is_revoked(own.node) || !own.renewal_due(Some(policy), tls::now()))
@@ -146,6 +149,7 @@ fn issue_client(masters: &Masters, policy: &Policy, path: &Path, name: &str) -> 
         return Ok(());
     }
     let key = stored.map_or_else(NodeKey::generate, |file| Ok(file.key))?;
+    // The name is cut to 64 bytes. An export of 0 means none, and a lifetime of 0 the cluster's setting.
     let request = pb::IssueCertificateRequest {
         request: Some(key.request("")?),
         name: name[..name.floor_char_boundary(64)].to_owned(),
@@ -175,15 +179,15 @@ pub(crate) fn fetch_token_key(path: &Path, masters: &[String]) -> anyhow::Result
     let hello = pb::Hello::new(Role::Chunkserver.into(), "mooseng", None, SUPPORTED);
     let caller = Caller::with_endpoint(hello, None, Endpoint::new(node), nonce).to(Role::Master);
     let is_stored = || matches!(IdentityFile::load(path), Ok(Some(file)) if file.token_key.is_some());
-    let mut last = anyhow!("no master has sent it, or the file cannot be written");
+    let mut last_error = anyhow!("no master has sent it, or the file cannot be written");
     for master in masters {
         match FrameStream::connect(master, &caller, TOKEN_KEY_TIMEOUT) {
             Ok(_) if is_stored() => return Ok(()),
             Ok(_) => {}
-            Err(error) => last = error.into(),
+            Err(error) => last_error = error.into(),
         }
     }
-    Err(last.context(format!("{} lacks the token key; repeat the command with --force", output::path(path))))
+    Err(last_error.context(format!("{} lacks the token key; repeat the command with --force", output::path(path))))
 }
 
 /// Updates the policy in a client's identity file, and renews its certificate if that is due. Returns whether it has
@@ -202,14 +206,15 @@ pub(crate) fn renew_client(path: &Path, masters: &[String]) -> anyhow::Result<bo
     let hello = pb::Hello::new(Role::Client.into(), "mooseng", None, SUPPORTED);
     let caller = Caller::with_endpoint(hello, None, Endpoint::new(node.clone()), nonce);
     let caller = caller.to(Role::Master).enrolling("");
-    let mut last = anyhow!("no master has issued a certificate");
-    // The first handshake may bring the policy that makes renewal due.
+    let mut last_error = anyhow!("no master has issued a certificate");
+    // The handshake itself renews the certificate. Each master gets two, because the first may bring the policy that
+    // makes renewal due.
     for master in masters.iter().flat_map(|master| [master; 2]) {
         match FrameStream::connect(master, &caller, CALL_TIMEOUT) {
             Ok(_) if !node.renewal_due(tls::now()) => return Ok(node.identity() != Some(before)),
             Ok(_) => {}
-            Err(error) => last = error.into(),
+            Err(error) => last_error = error.into(),
         }
     }
-    Err(last.context(failed()))
+    Err(last_error.context(failed()))
 }

@@ -21,6 +21,7 @@ pub(super) fn select(kind: &str, nodes: &[(u64, &str)], word: &str) -> anyhow::R
         Some(number) => nodes.iter().copied().filter(|(id, _)| *id == number).collect(),
         None => nodes.iter().copied().filter(|(id, name)| is_named(*id, name, word)).collect(),
     };
+    // A bare number that matches a node could also mean any node whose name ends in that number.
     if !found.is_empty()
         && let Ok(number) = word.parse::<u64>()
     {
@@ -48,7 +49,8 @@ fn trailing_number(name: &str) -> Option<u64> {
     name[name.trim_end_matches(|letter: char| letter.is_ascii_digit()).len()..].parse().ok()
 }
 
-/// Whether a name ends in six hexadecimal digits, as a chunkserver's default name does. Decimal ones may be a number.
+/// Whether a name ends in a dash and six hexadecimal digits, as a chunkserver's default name does. At least one must be
+/// a letter, because six decimal digits may be a number that an administrator has chosen.
 fn has_random_suffix(name: &str) -> bool {
     name.rsplit_once('-').is_some_and(|(_, suffix)| {
         suffix.len() == 6

@@ -155,8 +155,8 @@ impl Server {
     }
 }
 
-/// Whether a reply is the one for a client of an export, which names the nodes and has no figures. Every release with
-/// exports states its time in a complete reply.
+/// Whether a reply is the one for a client of an export, which names the nodes and has no figures. Since the format
+/// version that brought exports, a complete reply always states the time, so one without it must be such a reply.
 fn is_confined(reply: &pb::ClusterStatusReply) -> bool {
     reply.level >= FormatVersion::SECURITY.raw().into() && reply.wall_ns.is_none()
 }
@@ -217,6 +217,7 @@ impl ClusterStatus {
         let is_unique =
             |word: &String| nodes.iter().all(|(other, name)| *other == id || !is_named(*other, name, word));
         let names = nodes.iter().filter(|(other, _)| *other == id).map(|(_, name)| (*name).to_owned());
+        // The name is preferred, then the bare number, and `id:N` only if both could also mean another master.
         Ok(names.chain([id.to_string()]).find(is_unique).unwrap_or_else(|| format!("id:{id}")))
     }
 
@@ -266,9 +267,9 @@ impl MasterReply {
     /// Ranks how authoritative its view of the group is: by membership, then epoch, then leadership, then term.
     fn authority(&self) -> (bool, u64, bool, u64) {
         let own = self.own.as_ref();
-        let inside = !self.reply.masters.is_empty() && !self.has_role("removed");
+        let is_in_group = !self.reply.masters.is_empty() && !self.has_role("removed");
         let term = own.map_or(0, |own| own.term);
-        (inside, self.reply.epoch, self.has_role("leader"), term)
+        (is_in_group, self.reply.epoch, self.has_role("leader"), term)
     }
 }
 
@@ -332,8 +333,9 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
     };
     let cluster_id = <[u8; 16]>::try_from(&best.cluster_id[..]).map(ClusterId::from_bytes);
     let sum = |of: fn(&pb::ServerStatus) -> u64| best.servers.iter().map(of).fold(0, u64::saturating_add);
-    // A master that is still joining has no metadata.
+    // The figures are unknown if they are withheld, or if the master is still joining and so has no metadata.
     let known = |figure| (!is_confined(best) && !members.is_empty()).then_some(figure);
+    // A server without disks has not reported yet. Until one has, the space is unknown.
     let has_reports = best.servers.is_empty() || best.servers.iter().any(|server| server.disks > 0);
     let reported = |bytes| if has_reports { known(bytes) } else { None };
     Some(ClusterStatus {
@@ -360,7 +362,8 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
     })
 }
 
-/// Prefers an open connection to a closed one, and then a description with a certificate.
+/// Returns one description of each daemon. Prefers an open connection to a closed one, and then a description with a
+/// certificate.
 fn daemons(replies: &[MasterReply]) -> Vec<pb::DaemonInfo> {
     let mut all: Vec<_> = replies.iter().flat_map(|reply| &reply.reply.daemons).collect();
     all.sort_by_key(|daemon| (&daemon.role, daemon.id, !daemon.connected, daemon.certificate.is_empty()));
@@ -434,8 +437,8 @@ fn describe_member(
     best: &pb::ClusterStatusReply,
 ) -> Master {
     // While one incarnation replaces another, both have the same number and address.
-    let twice = best.masters.iter().filter(|other| other.id == member.id).count() > 1;
-    let named = |response: &&MasterReply| {
+    let has_two_incarnations = best.masters.iter().filter(|other| other.id == member.id).count() > 1;
+    let is_from_member = |response: &&MasterReply| {
         // A master that has moved replies at its new address before the others have accepted that.
         if response.is_elsewhere && member.role == "unreachable" {
             return false;
@@ -443,14 +446,14 @@ fn describe_member(
         let own = response.own.as_ref();
         own.is_some_and(|own| own.id == member.id && own.role != "joining")
     };
-    let response = replies.iter().filter(|response| response.reply.epoch == best.epoch).find(named);
+    let response = replies.iter().filter(|response| response.reply.epoch == best.epoch).find(is_from_member);
     match response.and_then(|response| Some((response, response.own.as_ref()?))) {
         // Of the two incarnations, the follower is the old one, which no longer runs. Only a leader would have reported
         // it as unreachable.
-        _ if twice && member.role == "follower" => {
+        _ if has_two_incarnations && member.role == "follower" => {
             Master { role: "unreachable".into(), ..master(member, None) }
         }
-        _ if twice => master(member, None),
+        _ if has_two_incarnations => master(member, None),
         Some((response, own)) => Master { voter: member.voter, ..master(own, Some(response)) },
         None => Master { role: "unreachable".into(), ..master(member, None) },
     }

@@ -106,6 +106,7 @@ pub(crate) fn run(target: &Target, command: &BalanceCommand) -> anyhow::Result<E
         Ok(())
     })?;
     let Some(status) = sum.map(Status::from) else {
+        // No cell has answered, so this returns their errors.
         return unanswered.require_none().map(|()| ExitCode::FAILURE);
     };
     if json {
@@ -145,12 +146,12 @@ impl Status {
         if self.copies_in_flight > 0 {
             output::line(&format!("{} copies are being moved", self.copies_in_flight));
         }
-        let leave: u64 = self
+        let bytes_to_move: u64 = self
             .chunkservers
             .iter()
             .map(|chunkserver| chunkserver.used_bytes.saturating_sub(chunkserver.used_after_bytes))
             .sum();
-        output::line(&match leave {
+        output::line(&match bytes_to_move {
             0 => format!("no data needs to move for a threshold of {percent}%"),
             bytes => format!("about {} must move for a threshold of {percent}%", output::bytes(bytes)),
         });

@@ -1,4 +1,6 @@
 //! `mooseng changes`: shows and follows the changes to names and permissions, with their authors.
+//!
+//! Each cell has its own history, which a *feed* reads page by page. A *gap* is a notice that changes may be missing.
 
 mod change;
 mod feed;
@@ -64,7 +66,8 @@ struct Filter<'a> {
 impl<'a> Filter<'a> {
     fn new(args: &'a ChangesArgs) -> anyhow::Result<Self> {
         let find = |user: &str| {
-            let uid = user.parse().ok().or_else(|| Some(accounts::System::default().user(user)?.0));
+            let by_name = || accounts::System::default().user(user).map(|(uid, _)| uid);
+            let uid = user.parse().ok().or_else(by_name);
             uid.ok_or_else(|| {
                 Exit::Usage.error(anyhow!("--user: this machine has no user {user}: give the number"))
             })
@@ -91,6 +94,7 @@ pub(crate) fn run(target: &Target, args: &ChangesArgs) -> anyhow::Result<ExitCod
     let mut failure: Option<anyhow::Error> = None;
     for feed in &mut feeds {
         match listing.read(feed, &filter, &printer) {
+            // `follow` waits for the cell's leader, and then continues with this feed.
             Err(error) if args.follow && Exit::of(&error) == Exit::NoLeader => {}
             Err(error) => {
                 // The last error becomes the command's result, so only the earlier ones are printed here.
@@ -106,7 +110,9 @@ pub(crate) fn run(target: &Target, args: &ChangesArgs) -> anyhow::Result<ExitCod
         listing.past.sort_by_key(|change| change.time_ns);
     }
     listing.print(args.limit, &mut printer)?;
-    failure.map_or(Ok(()), Err)?;
+    if let Some(error) = failure {
+        return Err(error);
+    }
     if args.follow {
         follow((&scope, since_ns), feeds, &filter, &mut printer)?;
     } else if listing.found == 0 {
@@ -128,6 +134,7 @@ struct Listing {
 }
 
 impl Listing {
+    /// Adds a feed's changes up to the current end of its history. After an error, those read so far are kept.
     fn read(&mut self, feed: &mut Feed, filter: &Filter<'_>, printer: &Printer) -> anyhow::Result<()> {
         if feed.is_unreachable {
             return printer.gap(&feed.gap(SystemClock::default().wall().raw()));
@@ -151,7 +158,10 @@ impl Listing {
                     self.found += 1;
                     newest.push_back(change);
                 }
-                newest.drain(..if limit > 0 { newest.len().saturating_sub(limit) } else { 0 });
+                // A limit of 0 keeps all.
+                if limit > 0 {
+                    newest.drain(..newest.len().saturating_sub(limit));
+                }
             }
             if !page.has_more || page.next_index >= end {
                 break Ok(());
@@ -196,6 +206,7 @@ fn follow(
                     }
                 }
                 // An error is fatal only if the cell is still among the current feeds. Otherwise it has been removed.
+                // `continue_from` serves here only to recognize the cell; the feeds that it changes are discarded.
                 Err(error) if scope.feeds(since_ns)?.iter_mut().any(|known| known.continue_from(feed)) => {
                     return Err(error);
                 }

@@ -1,4 +1,7 @@
 //! `mooseng conflict`: lists and resolves the concurrent versions of paths in shared directories.
+//!
+//! A shared directory has one cell, a *member*, in each of its regions. If several members change a path at the same
+//! time, one version keeps the name, and the others become *conflict files* beside it.
 
 mod list;
 mod resolve;
@@ -39,7 +42,7 @@ pub(crate) fn run(target: &Target, command: &ConflictCommand) -> anyhow::Result<
 /// One version of a path.
 #[derive(Clone, Debug, Default, Serialize)]
 struct Version {
-    /// Such as `c3e1n42`.
+    /// Its id, such as `c3e1n42`: the cell, the epoch and a counter.
     version: String,
     /// Escaped for JSON.
     name: String,
@@ -114,13 +117,13 @@ impl<'a> Located<'a> {
     fn mounted_cell(&self, junction: &pb::Junction) -> Option<CellId> {
         let whole = admin::paths::mounted(self.typed)?;
         // A path above the junction is extended down to it.
-        let inside =
+        let within_junction =
             match Path::new(OsStr::from_bytes(&junction.path)).strip_prefix(OsStr::from_bytes(&self.full)) {
                 Ok(rest) => whole.join(rest),
                 Err(_) => whole,
             };
         // An inode number contains its cell. The path itself may be gone, so the nearest ancestor that exists is used.
-        let metadata = inside.ancestors().find_map(|ancestor| ancestor.symlink_metadata().ok())?;
+        let metadata = within_junction.ancestors().find_map(|ancestor| ancestor.symlink_metadata().ok())?;
         Some(InodeId::from_raw(metadata.ino()).cell())
     }
 }

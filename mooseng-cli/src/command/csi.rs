@@ -76,11 +76,11 @@ fn socket(text: &str) -> Result<PathBuf, String> {
 }
 
 fn object_name(text: &str) -> Result<String, String> {
-    let is_end = |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
+    let is_alphanumeric = |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
     let is_valid = text.len() <= 63
-        && text.starts_with(is_end)
-        && text.ends_with(is_end)
-        && text.chars().all(|character| is_end(character) || matches!(character, '-' | '.'));
+        && text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric)
+        && text.chars().all(|character| is_alphanumeric(character) || matches!(character, '-' | '.'));
     let rule = "use up to 63 lower-case letters and digits, with - or . between them";
     if is_valid { Ok(text.into()) } else { Err(rule.into()) }
 }
@@ -100,6 +100,7 @@ pub(crate) fn serve(args: &DriverArgs) -> Result<ExitCode> {
     let config = args.config()?;
     daemon::start_logging(false);
     let services = match args.role {
+        // `run_mount` replaces this process, and returns only an error.
         Role::Mount => match mooseng_csi::run_mount(&config, &args.options)? {},
         _ if !args.options.is_empty() => {
             return Err(Exit::Usage.error(anyhow!("--options needs --role mount")));
@@ -113,6 +114,7 @@ pub(crate) fn serve(args: &DriverArgs) -> Result<ExitCode> {
     let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM])?;
     let driver = Driver::start(&config, services, &args.endpoint)?;
     tracing::info!(socket = %args.endpoint.display(), ?services, "serving CSI");
+    // This waits for the first signal.
     signals.forever().next();
     driver.stop();
     Ok(ExitCode::SUCCESS)

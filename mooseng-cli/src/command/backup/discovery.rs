@@ -78,8 +78,10 @@ pub(super) fn select(found: Vec<Found>, id: Option<&str>) -> anyhow::Result<Foun
 #[derive(Debug)]
 pub(super) struct Discovery {
     pub(super) nodes: Dialer,
+    /// The reply or the failure of each chunkserver that has been asked.
     pub(super) survey: Survey,
     to_master: Caller,
+    /// The backup files in the directories that have been searched.
     files: Vec<PathBuf>,
 }
 
@@ -104,6 +106,7 @@ impl Discovery {
         let mut servers =
             parse_list(&hosts, CHUNKSERVER_PORT).map_err(|error| usage(&format!("--from: {error}")))?;
         for dir in dirs.iter().map(Path::new) {
+            // The path is a chunkserver's disk, or else the directory of backups itself.
             let dir = Some(dir.join(DIRECTORY))
                 .filter(|directory| directory.is_dir())
                 .unwrap_or_else(|| dir.to_owned());
@@ -146,6 +149,7 @@ impl Discovery {
             let copy = Source::File(path.clone(), Default::default());
             match read() {
                 Ok((header, length_bytes)) => match found.iter_mut().find(|backup| backup.header == header) {
+                    // A local file is tried before the chunkservers' copies.
                     Some(known) => known.copies.insert(0, copy),
                     None => found.push(Found { header, length_bytes, copies: vec![copy] }),
                 },
@@ -161,6 +165,8 @@ impl Discovery {
         const REMEDY: &str = "A surviving master is newer than any backup (see `mooseng cluster recover --help`). To restore anyway, stop all masters first";
         let has_group = in_parallel(masters, |address| {
             match FrameStream::connect(address, &self.to_master, CONNECT_TIMEOUT) {
+                // A master in no group has epoch 0. One that denies the key is running too, and is taken to have a
+                // group.
                 Ok((_, reply)) => reply.epoch > 0,
                 Err(error) => matches!(error, CallError::Denied { .. }),
             }
@@ -168,7 +174,7 @@ impl Discovery {
         if let Some((master, _)) = masters.iter().zip(has_group).find(|(_, has_group)| *has_group) {
             bail!("the master at {master} is running. {REMEDY}");
         }
-        let led = |survey: &Survey| -> Vec<String> {
+        let servers_with_leader = |survey: &Survey| -> Vec<String> {
             let is_recent = |ms: u64| Duration::from_millis(ms) < LEADER_SILENCE;
             survey
                 .replies
@@ -177,11 +183,11 @@ impl Discovery {
                 .map(|(address, _)| address.clone())
                 .collect()
         };
-        let suspects = led(&self.survey);
+        let suspects = servers_with_leader(&self.survey);
         if !suspects.is_empty() {
-            // The masters may have been stopped just now.
+            // The masters may have been stopped just now, so these servers are asked again after a pause.
             SystemClock::default().sleep(LEADER_SILENCE);
-            if let Some(server) = led(&Survey::of(&self.nodes, &suspects)).first() {
+            if let Some(server) = servers_with_leader(&Survey::of(&self.nodes, &suspects)).first() {
                 bail!("the chunkserver at {server} has a leader. {REMEDY}");
             }
         }

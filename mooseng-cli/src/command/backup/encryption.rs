@@ -12,6 +12,7 @@ use crate::command::node::usage;
 use crate::output;
 
 const MAGIC: &[u8] = b"age-encryption.org/";
+/// The start of age's text form. It is shorter than `MAGIC`, so one read tells both.
 const ARMOR: &[u8] = b"-----BEGIN AGE";
 const KEY_FILE_MAX: u64 = 64 << 10;
 const PUBLIC_KEY: &str = "a public key from age-keygen (age1...)";
@@ -112,7 +113,7 @@ fn read_keys<Key>(path: &Path, expected: &str, key: fn(&str) -> Option<Key>) -> 
     if keys.is_empty() { Err(usage(&format!("{name} lacks {expected}"))) } else { Ok(keys) }
 }
 
-/// The way of a backup into its file.
+/// Writes a backup to its file, encrypted or not.
 pub(super) enum Output<W: Write> {
     Plain(W),
     Encrypted(Box<StreamWriter<BufWriter<W>>>),

@@ -74,7 +74,8 @@ impl NewMasterArgs {
         Ok(())
     }
 
-    /// Writes the keys and the configuration. The master takes the number of the one whose address it has.
+    /// Writes the keys and the configuration. If a master in the backup had this address, the new one takes its number;
+    /// otherwise it takes the next unused one.
     pub(super) fn set_up(
         &self,
         setup: &Setup,
@@ -194,7 +195,8 @@ pub(super) fn start(target: &Target, machine: &Machine, config: &Config) -> anyh
 /// Gives the machine a client certificate, as `cluster init` does.
 pub(super) fn certify(setup: &Setup, masters: &Masters) -> anyhow::Result<()> {
     let client = (setup.machine.configured_certificate(Role::Client)?, host::name());
-    if Choices::default().apply(masters, &[], &[client])? {
+    let has_tls = Choices::default().apply(masters, &[], &[client])?;
+    if has_tls {
         provision::write_authorities(masters, &setup.machine.authorities())?;
         setup.use_client_certificate()?;
     }

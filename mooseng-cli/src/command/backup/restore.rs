@@ -109,6 +109,8 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
     let prepared = prepare(args, &machine, config.as_ref(), &secret).context("nothing was changed")?;
     let Prepared { spool, header, backup, epoch_seen, is_unpacked } = prepared;
 
+    // With `--config`, there is no `setup`: only the data directory is filled, and the machine's services stay
+    // untouched.
     let setup = args.config.is_none().then(|| Setup::open(machine.clone(), "restore")).transpose()?;
     let config = match (config, &setup) {
         (None, Some(setup)) => args.new_master.set_up(setup, &secret, &backup.cluster_id, &header)?,
@@ -121,6 +123,7 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         if setup.is_some() {
             Service::stop(&machine, Role::Master.name())?;
         }
+        // If a forced recovery can be planned, the master still has usable metadata.
         ensure!(
             args.replace || recover::plan(&config).is_err(),
             "{} holds intact metadata, which may be newer than the backup: see `mooseng cluster recover --help`, or use --replace",
@@ -176,7 +179,9 @@ impl Restored {
         }
     }
 
-    /// Runs [`Self::start`], if need be with a new credential. A chunkserver can bring a revocation at any moment.
+    /// Runs [`Self::start`], and repeats it with a new certificate if the master refuses this machine's admin key. That
+    /// can begin at any moment, because a chunkserver may bring a security policy that has revoked the key since the
+    /// backup.
     fn serve(
         &mut self,
         target: &Target,
@@ -279,13 +284,15 @@ fn prepare(
     let masters: Vec<String> =
         header.masters.iter().map(|master| &master.address).chain(peers).cloned().collect();
     discovery.ensure_masters_are_lost(&masters)?;
+    // Each forced recovery since the backup has raised the epoch, and a chunkserver that does not reply may know of
+    // some.
     let seen = discovery.survey.replies.values().map(|reply| reply.epoch).fold(header.epoch, u64::max);
     prepared.epoch_seen =
         seen.saturating_add(if discovery.survey.failures.is_empty() { 0 } else { EPOCHS_UNSEEN });
     Ok(prepared)
 }
 
-/// Copies the first whole copy into an unnamed file on the disk of `data`.
+/// Copies the first of `copies` that passes verification into an unnamed file on the disk of `data`.
 fn fetch(
     copies: &[Source],
     discovery: &Discovery,

@@ -1,4 +1,6 @@
 //! The forms of `mooseng cell create`, `add` and `remove` for shared directories.
+//!
+//! A shared directory can be written in several regions. It has one cell in each of them, which is called a *member*.
 
 use std::path::{Path, PathBuf};
 
@@ -53,7 +55,7 @@ struct Outcome<'a> {
 }
 
 impl Outcome<'_> {
-    /// Prints JSON, or a line for each member that `done` completes.
+    /// Prints JSON, or for each member a line with its title and the text that `done` returns.
     fn print(&self, json: bool, done: impl Fn(&Summary) -> String) -> anyhow::Result<()> {
         let cells: Vec<_> = self.cells.iter().map(|info| Summary::new(self.path, info)).collect();
         if json {
@@ -170,6 +172,7 @@ pub(super) fn selected<'a>(
         _ => junction_at(cells, &args.which)?,
     };
     let all = || cells.map.cells.iter().filter(|cell| cell.junction == junction.id);
+    // `--region` names that region's member, a number names that cell, and a path alone names all members.
     let is_named = |cell: &&pb::CellInfo| match &args.region {
         Some(region) => cell.region == region.trim(),
         None => !is_number || cell.cell == u32::from(found.raw()),
@@ -199,28 +202,28 @@ pub(super) fn remove(
 ) -> anyhow::Result<()> {
     let masters = cells.masters(CellId::ROOT);
     let path = &junction.path[..];
-    let is_whole =
+    let removes_all =
         cells.map.cells.iter().filter(|cell| cell.junction == junction.id).count() == members.len();
     let request =
         |info: &pb::CellInfo, dry_run| pb::RemoveCellRequest { cell: info.cell, force: args.force, dry_run };
-    for info in
-        members.iter().filter(|member| is_whole && !args.force && member.phase() != pb::CellPhase::Creating)
-    {
+    let must_be_empty = removes_all && !args.force;
+    for info in members.iter().filter(|member| must_be_empty && member.phase() != pb::CellPhase::Creating) {
         let report = leading_report(info).with_context(|| format!("{} has no leader, so it may have files: start its masters, or destroy the directory with --force", title(path, info)))?;
         // An empty cell has one inode, its root directory.
         ensure!(report.inodes <= 1, "{}", not_empty(path, info));
     }
-    // New members depend on older ones, so they go first.
+    // New members depend on older ones, so they go first: those that are being created, and then the newest.
     let mut order: Vec<_> = members.iter().rev().collect();
     order.sort_by_key(|member| member.phase() != pb::CellPhase::Creating);
     let first = *order.first().context("the directory has no member")?;
+    // A dry run reveals a refusal before the user is asked to confirm.
     admin::call_leader(&masters, &request(first, true))?;
     if args.force && !args.dry_run && !args.yes {
         let fullest = members
             .iter()
             .max_by_key(|member| leading_report(member).map(|report| report.inodes))
             .unwrap_or(first);
-        ask(&if is_whole {
+        ask(&if removes_all {
             format!("{} in all its regions, with {}", shown(path), Summary::new(path, fullest).contents())
         } else {
             format!("{} with its trash and the changes that no other member has", title(path, first))
@@ -235,7 +238,7 @@ pub(super) fn remove(
         }
     }
     let notes =
-        Vec::from_iter((!is_whole).then(|| "the region can return only as a new, empty member".to_owned()));
+        Vec::from_iter((!removes_all).then(|| "the region can return only as a new, empty member".to_owned()));
     let done = if args.dry_run { "would be removed" } else { "was removed" };
     Outcome { path, cells: members, notes: &notes, dry_run: args.dry_run }
         .print(args.json, |_| done.to_owned())
@@ -258,6 +261,7 @@ fn why_kept(cells: &Cells, path: &[u8], left: &pb::CellInfo) -> anyhow::Result<S
             "{title} has not answered yet; it will be removed if that loses no change: see `mooseng cell list`"
         ));
     }
+    // A member without peers is the last one, which is kept only if it is not empty.
     if leading_report(left)
         .and_then(|report| report.shared.as_ref())
         .is_some_and(|shared| shared.peers.is_empty())

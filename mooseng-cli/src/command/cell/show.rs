@@ -138,14 +138,14 @@ impl Summary {
 
     /// Describes what the cell holds.
     pub(super) fn contents(&self) -> String {
-        match self.inodes.zip(self.used_bytes) {
-            Some((inodes, bytes)) => {
+        match (self.inodes, self.used_bytes) {
+            (Some(inodes), Some(bytes)) => {
                 // The cell's root directory does not count.
                 let objects = inodes.saturating_sub(1);
                 let bytes = output::bytes(bytes);
                 format!("{objects} {} ({bytes})", if objects == 1 { "object" } else { "objects" })
             }
-            None => "an unknown number of objects".to_owned(),
+            _ => "an unknown number of objects".to_owned(),
         }
     }
 

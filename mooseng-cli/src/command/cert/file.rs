@@ -89,11 +89,11 @@ struct Shown {
 }
 
 pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
-    let usage =
+    let refuse_if =
         |is_wrong, text: &str| if is_wrong { Err(Exit::Usage.error(anyhow!("{text}"))) } else { Ok(()) };
-    usage(args.export.is_some() && args.role != CertRole::Client, "--export needs --role client")?;
-    usage(args.host.is_some() && args.role != CertRole::Chunkserver, "--host needs --role chunkserver")?;
-    usage(args.lifetime.is_some_and(|lifetime| lifetime.as_secs() == 0), "--lifetime must be at least 1s")?;
+    refuse_if(args.export.is_some() && args.role != CertRole::Client, "--export needs --role client")?;
+    refuse_if(args.host.is_some() && args.role != CertRole::Chunkserver, "--host needs --role chunkserver")?;
+    refuse_if(args.lifetime.is_some_and(|lifetime| lifetime.as_secs() == 0), "--lifetime must be at least 1s")?;
     let export = args.export.as_deref().map(|name| export_id(masters, name)).transpose()?;
     check_output(&args.output, args.force)?;
     if export.is_none() && is_for_export(&args.output) {
@@ -151,7 +151,8 @@ fn is_for_export(path: &Path) -> bool {
     Identity::of(&file.chain).is_ok_and(|identity| identity.subject.export != 0)
 }
 
-/// Gives a new file to the service that will read it, if any.
+/// Acts as the user of the service that will read `output`, if any, until the result is dropped. A file that is created
+/// meanwhile belongs to that user.
 fn act_as_reader(role: CertRole, output: &Path) -> std::io::Result<Option<AsOwner>> {
     let machine = Machine::this();
     match role {

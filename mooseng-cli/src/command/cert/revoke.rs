@@ -61,7 +61,7 @@ pub(super) fn run(masters: &Masters, args: &RevokeArgs) -> anyhow::Result<()> {
                 )
             })
     };
-    // Dry runs come first, so that a machine keeps all of its certificates if one of them cannot be revoked.
+    // Dry runs come first, so that no certificate is revoked unless all of them can be.
     for certificate in &chosen {
         revoke(certificate, true).map(drop)?;
     }
@@ -119,6 +119,7 @@ fn select(all: &[Certificate], word: &str) -> anyhow::Result<Vec<Certificate>> {
         certificate.name == word || certificate.name.as_bytes() == output::unescape(word.as_bytes())
     });
     let shown = output::name(word);
+    // The word counts as an id if no name matches, or if it has the prefix `id:` and an id matches.
     let is_id = by_name.is_empty() || word.starts_with("id:") && !by_id.is_empty();
     match (by_id.len(), is_id) {
         (0, true) => bail!("no certificate has the name or id {shown}; `mooseng cert list` shows them"),

@@ -25,18 +25,20 @@ pub(super) enum Origin {
 /// Where the pages come from.
 pub(super) enum Source {
     Leader(Box<Masters>, Origin),
-    /// A directory on a mount, and the inode number that it had last. A promotion changes that.
+    /// A directory on a mount, and the inode number that it had last, which is `None` before the first page. The number
+    /// changes when the mount switches to another cell, as after the promotion of a mirror.
     Mount(PathBuf, Option<u64>),
 }
 
 /// The history of one cell.
 pub(super) struct Feed {
     source: Source,
-    /// What precedes the paths in the pages.
+    /// The path of the cell's root, without a final slash. The paths in the pages are below it.
     top: Vec<u8>,
     /// The wanted path below that; empty if the whole cell is wanted.
     path: Vec<u8>,
     since_ns: i64,
+    /// Where the next page begins; `None` to begin at `since_ns`.
     next: Option<HistoryCursor>,
     /// Whether its cell is gone, or is a mirror that does not answer. No reader waits for it.
     pub(super) is_unreachable: bool,
@@ -104,6 +106,7 @@ impl Feed {
     fn follow_switch(&mut self) -> Option<i64> {
         let Source::Mount(directory, known) = &mut self.source else { return None };
         let inode = directory.metadata().ok()?.ino();
+        // The first call only records the inode number.
         let earlier = known.replace(inode)?;
         if earlier == inode {
             return None;
@@ -114,6 +117,7 @@ impl Feed {
     }
 
     fn wants(&self, change: &HistoryChange) -> bool {
+        // A change above the wanted path, such as the rename of a parent, concerns it too.
         let is_near = |path: &[u8]| {
             !path.is_empty() && (is_at_or_below(path, &self.path) || is_at_or_below(&self.path, path))
         };

@@ -25,10 +25,11 @@ impl<'a> Scope<'a> {
     /// Interprets a typed path; without one, the scope is all that the caller can see.
     pub(super) fn new(target: &'a Target, typed: Option<&Path>) -> anyhow::Result<Self> {
         // The object may be gone, so a name counts as escaped unless it exists literally.
-        let literal = |path: &Path| paths::unescaped(path) == path || path.symlink_metadata().is_ok();
-        let typed = typed.map(|path| if literal(path) { path.to_owned() } else { paths::unescaped(path) });
+        let is_literal = |path: &Path| paths::unescaped(path) == path || path.symlink_metadata().is_ok();
+        let typed = typed.map(|path| if is_literal(path) { path.to_owned() } else { paths::unescaped(path) });
         let is_administrator = admin::masters(target).is_ok_and(|masters| masters.is_administrator());
         let local = typed.as_deref().unwrap_or(Path::new("."));
+        // Only an administrator may ask the masters directly. Anyone else goes through the path's mount, if it has one.
         if !is_administrator
             && let Some(whole) = paths::mounted(&paths::resolved(local)?)
             && let Some((point, below)) = split_at_mount(&normalize(&whole))
@@ -75,7 +76,7 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Whether another cell is the primary of this one, which `--cell` has not selected.
+/// Whether another cell is the primary of this one. With `--cell`, no cell counts as a mirror.
 fn is_mirror(cells: &Cells, cell: CellId) -> bool {
     // A shared directory has no primary, which the map gives as 0.
     let has_other_primary =
@@ -83,7 +84,8 @@ fn is_mirror(cells: &Cells, cell: CellId) -> bool {
     cells.selected.is_none() && cells.junction(cell).is_some_and(has_other_primary)
 }
 
-/// Mirrors and the members of a shared directory repeat each other's changes. Only the first cell knows the author.
+/// Returns which of a cell's changes to show. Mirrors and the members of a shared directory repeat each other's
+/// changes, so each cell shows only its own, unless it is the root cell or the only one selected.
 fn origin(cells: &Cells, cell: CellId) -> Origin {
     if cell == CellId::ROOT || cells.selected.is_some() { Origin::Any } else { Origin::Own }
 }

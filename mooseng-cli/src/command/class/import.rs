@@ -54,6 +54,7 @@ pub(super) fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitC
             .map(|class| (if done.changed.contains(&class.name) { class.name.as_str() } else { "" }, class))
             .collect();
     let masters = admin::masters(target)?;
+    // Every class is first sent as a dry run, so that nothing is stored unless all are accepted.
     for &(replaced, definition) in &changes {
         let name = &definition.name;
         let class = send(&masters, replaced, definition.clone(), force, true)
@@ -141,7 +142,7 @@ fn store(masters: &Masters, changes: &[(&str, &Definition)], args: &ImportArgs) 
         return Ok(());
     }
     for (stored, &(replaced, definition)) in changes.iter().enumerate() {
-        // A server that has failed since the dry run must not stop the import halfway.
+        // Each class is forced, because a server that has failed since the dry run must not stop the import halfway.
         send(masters, replaced, definition.clone(), true, false).with_context(|| {
             format!("class {}, after {stored} others were stored; run the import again", definition.name)
         })?;

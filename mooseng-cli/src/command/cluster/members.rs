@@ -198,6 +198,7 @@ impl Joining<'_> {
                 let due =
                     last_progress.is_none_or(|at| clock.monotonic().saturating_sub(at) >= PROGRESS_INTERVAL);
                 progress.update(master.applied_index, Some(commit).filter(|commit| *commit < u64::MAX));
+                // Without a terminal there is no progress bar, so a note is printed at intervals instead.
                 if due && commit < u64::MAX && !Progress::is_shown() {
                     last_progress = Some(clock.monotonic());
                     let name = &master.name;
@@ -231,8 +232,9 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
     let status = admin::cluster_status(&masters)?;
     let masters = admin::with_discovered(masters, &status);
     let master = status.master_word(&args.name)?;
-    let leads = status.leader().zip(status.find(&master)).filter(|(leader, named)| leader.id == named.id);
-    if let Some((leader, _)) = leads
+    let leaving_leader =
+        status.leader().filter(|leader| status.find(&master).is_some_and(|named| named.id == leader.id));
+    if let Some(leader) = leaving_leader
         && args.transfer
     {
         let name = leader.name.clone();
@@ -248,7 +250,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
     let reply = loop {
         match admin::call_leader(&masters, &request) {
             // The new leader may refuse until it has learnt which masters are reachable.
-            Err(_) if leads.is_some() && args.transfer && clock.monotonic() < DISCOVERY_TIMEOUT => {
+            Err(_) if leaving_leader.is_some() && args.transfer && clock.monotonic() < DISCOVERY_TIMEOUT => {
                 clock.sleep(POLL_INTERVAL);
             }
             other => break other?,
@@ -276,7 +278,7 @@ pub(super) fn transfer(target: &Target, args: &TransferArgs) -> anyhow::Result<E
     ChangeReport { done, dry_run: false, master: None, took_ms: Some(took_ms) }.print_result(args.json)
 }
 
-/// Transfers leadership to `to` or the best candidate. Returns the new leader and the time taken.
+/// Transfers leadership to `to` or, if that is empty, to the best candidate. Returns the new leader and the time taken.
 pub(crate) fn transfer_leadership(
     masters: &Masters,
     to: &str,

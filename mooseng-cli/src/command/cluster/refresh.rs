@@ -37,15 +37,17 @@ struct Refreshed {
 pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let no_leader =
-        || Exit::NoLeader.error(anyhow!("there is no leader to name the masters: see `mooseng status`"));
-    status.leader().ok_or_else(no_leader)?;
+    if status.leader().is_none() {
+        let error = anyhow!("there is no leader to name the masters: see `mooseng status`");
+        return Err(Exit::NoLeader.error(error));
+    }
     let members = status.masters.iter().filter(|master| master.role != "removed");
     let peer = |master: &admin::Master| pb::JoinPeer {
         id: master.id,
         name: master.name.clone(),
         address: master.address.clone(),
     };
+    // The map sorts the masters by number, and merges two incarnations of one.
     let peers: BTreeMap<u64, pb::JoinPeer> = members.map(|master| (master.id, peer(master))).collect();
     let peers: Vec<_> = peers.into_values().collect();
     let machine = Machine::this();
@@ -58,8 +60,9 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
         let shown = output::path(&machine.config(role));
         let is_ours = config.cluster_id.eq_ignore_ascii_case(&status.cluster_id);
         ensure!(is_ours, "{shown} does not name the cluster {}", status.cluster_id);
-        // A removed master's file must keep listing it.
-        if args.certificates || role == Role::Master && !peers.iter().any(|peer| peer.id == config.id) {
+        // A master's file must list that master, so the file of a removed one stays as it is.
+        let is_removed_master = role == Role::Master && !peers.iter().any(|peer| peer.id == config.id);
+        if args.certificates || is_removed_master {
             continue;
         }
         let old = text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {shown}"))?;

@@ -94,7 +94,7 @@ pub(crate) struct Summary {
     files: Vec<Entry>,
 }
 
-/// Takes each batch of files out of a summary, or leaves it there.
+/// Is called after each batch with the summary's files. It prints and removes them, or leaves them for the final JSON.
 type Sink = fn(&mut Vec<Entry>) -> anyhow::Result<()>;
 
 pub(super) fn run(target: &Target, args: &ReportArgs) -> anyhow::Result<ExitCode> {
@@ -150,7 +150,9 @@ fn gather(cells: &Cells, wait: Duration, extent: Extent, sink: Sink) -> anyhow::
         let region = region_among_several(&cells.map, masters.cell());
         let before = summary.missing_files;
         summary.add_files(masters, region, extent, sink)?;
-        summary.missing_in_regions += region.map_or(0, |_| summary.missing_files - before);
+        if region.is_some() {
+            summary.missing_in_regions += summary.missing_files - before;
+        }
         summary.add_unknown(masters, status.unknown_chunks)
     })?;
     summary.absent_servers.sort();
@@ -167,6 +169,7 @@ fn region_among_several(map: &pb::CellMap, cell: CellId) -> Option<&str> {
     map.cells.iter().any(|cell| cell.junction == own.junction && cell.cell != own.cell).then_some(&own.region)
 }
 
+/// Returns a page of one list. With `RestoreList::None`, the reply has only the status.
 fn page(masters: &Masters, list: RestoreList, after: u64) -> anyhow::Result<RestoreReportReply> {
     admin::call_leader(masters, &RestoreReportRequest { list: list.into(), after, ..Default::default() })
 }
@@ -193,7 +196,7 @@ impl Summary {
                 // A leader that was elected meanwhile has not counted yet.
                 self.searching |= reply.is_searching;
                 for pb::RestoredFile { inode, may_repeat } in reply.files {
-                    // Only the files that may be listed again are remembered.
+                    // To save memory, `seen` has only the files that the leader may list again.
                     let is_new = if may_repeat { seen.insert(inode) } else { !seen.contains(&inode) };
                     *count += u64::from(is_new);
                     if is_new && self.listed_files < extent.listed {
@@ -203,6 +206,7 @@ impl Summary {
                 }
                 let after = reply.next;
                 let after_holder = reply.next_holder;
+                // A position of 0 ends the list.
                 next = (after != 0).then_some(RestoreReportRequest { after, after_holder, ..request });
                 if next.is_some() && *count >= extent.counted {
                     next = None;
@@ -251,6 +255,7 @@ impl Summary {
         let scale = |bytes: u64| {
             u64::try_from(u128::from(bytes) * u128::from(chunks) / u128::from(sampled.max(1))).ok()
         };
+        // The sample is scaled up to all chunks. If any server has not answered, this sum and the total become `None`.
         let bytes = lengths.into_iter().sum::<Option<u64>>().and_then(scale);
         self.unknown_bytes = self.unknown_bytes.zip(bytes).map(|(before, more)| before.saturating_add(more));
         self.unknown_chunks += chunks;

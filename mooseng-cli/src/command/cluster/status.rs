@@ -53,6 +53,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
     Ok(if leader.is_some() { Exit::Done } else { Exit::NoLeader }.into())
 }
 
+/// Prints the status. `scope` ends the line of totals: it names their cell, or is empty if there is only one.
 fn print(status: &ClusterStatus, scope: &str) {
     let ClusterStatus { cluster_id, epoch, level, .. } = status;
     let [epoch, level] =
@@ -111,6 +112,7 @@ fn print_masters(status: &ClusterStatus) {
                 m.role.clone(),
                 m.address.clone(),
                 m.term.to_string(),
+                // For an unreachable master, an index of 0 means that it is unknown.
                 output::or_dash(Some(m.applied_index).filter(|index| *index > 0 || m.role != "unreachable")),
             ]
         })

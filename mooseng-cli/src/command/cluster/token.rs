@@ -111,10 +111,14 @@ impl From<pb::JoinTokenStatus> for TokenStatus {
 pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     match &args.command {
-        Some(TokenCommand::List { json }) => list(&connect(&masters)?.0, *json)?,
+        Some(TokenCommand::List { json }) => {
+            let (masters, _) = connect(&masters)?;
+            list(&masters, *json)?;
+        }
         Some(TokenCommand::Revoke { id, json }) => {
             let request = pb::RevokeJoinTokenRequest { id: parse_id(id)? };
-            let status = TokenStatus::from(admin::call_leader(&connect(&masters)?.0, &request)?);
+            let (masters, _) = connect(&masters)?;
+            let status = TokenStatus::from(admin::call_leader(&masters, &request)?);
             if *json {
                 output::json(&status)?;
             } else {
@@ -139,6 +143,7 @@ pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode>
                 let who =
                     if args.uses == 1 { "one machine".into() } else { format!("{} machines", args.uses) };
                 let mut roles = new.status.roles;
+                // At an earlier format version the token is not marked for a gateway, so its status lacks that role.
                 if args.role.contains(&NodeRole::S3) && export == 0 {
                     roles.push(GATEWAY);
                 }
@@ -179,7 +184,8 @@ pub(super) fn create_default(masters: &Masters, admin_key: &PrincipalKey) -> any
     create(masters, || Ok(admin_key.clone()), Roles::ALL, request)
 }
 
-/// Registers a token. On a plaintext connection its secret is computed here, so that it never crosses the network.
+/// Registers a token. The leader sends its secret only over an encrypted connection. Otherwise the secret is derived
+/// here from the admin key, so that it never crosses the network.
 fn create(
     masters: &Masters,
     admin_key: impl FnOnce() -> anyhow::Result<PrincipalKey>,
@@ -191,6 +197,7 @@ fn create(
     let status =
         admin::call_leader(&masters, &pb::CreateJoinTokenRequest { id, roles: roles.to_wire(), ..limits })?;
     let mut members: Vec<_> = cluster.masters.iter().filter(|master| master.role != "removed").collect();
+    // The leader comes first.
     members.sort_by_key(|master| master.role != "leader");
     let addresses: Vec<_> = members.iter().map(|master| master.address.clone()).collect();
     let token = match JoinToken::with_secret(&status.secret, id, roles, addresses.clone()) {
@@ -206,9 +213,12 @@ impl TokenArgs {
         if let Some(name) = &self.export {
             return export_id(masters, name);
         }
-        let is_for_gateway = self.role.contains(&NodeRole::S3)
-            && connect(masters)?.1.level >= FormatVersion::INTEGRITY.raw().into();
-        Ok(if is_for_gateway { s3::GATEWAY_TOKEN } else { 0 })
+        if !self.role.contains(&NodeRole::S3) {
+            return Ok(0);
+        }
+        let (_, status) = connect(masters)?;
+        let has_gateway_tokens = status.level >= FormatVersion::INTEGRITY.raw().into();
+        Ok(if has_gateway_tokens { s3::GATEWAY_TOKEN } else { 0 })
     }
 
     fn roles(&self) -> anyhow::Result<Roles> {

@@ -57,13 +57,14 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
             "no shared directories; `mooseng cell create DIR --shared --regions REGION,REGION` creates one",
         );
     }
+    // `--region` skips the directories without a member there. If none has one, all stay, so that `member` reports it.
     let in_region = |junction: &&pb::Junction| member(&cells, junction, args.region.as_deref(), None).is_ok();
     if args.region.is_some() && junctions.iter().any(in_region) {
         junctions.retain(in_region);
     }
-    let members = junctions
-        .iter()
-        .map(|junction| Ok(member(&cells, junction, args.region.as_deref(), path.as_ref())?.0));
+    let members = junctions.iter().map(|junction| {
+        member(&cells, junction, args.region.as_deref(), path.as_ref()).map(|(cell, _)| cell)
+    });
     let members = members.collect::<anyhow::Result<Vec<_>>>()?;
     cells.each_of(&members, |masters| list(&cells, masters, path.as_ref(), args.json))?.require_none()
 }
@@ -102,12 +103,12 @@ fn list(cells: &Cells, masters: &Masters, path: Option<&Located<'_>>, json: bool
             1 => "1 conflict".to_owned(),
             _ => format!("{count} conflicts"),
         };
-        let inside = path
+        let searched = path
             .filter(|path| !path.below(junction).is_empty())
             .map_or(&junction.path[..], |path| &path.full);
         output::line(&format!(
             "{found} in {}, as region {} sees it",
-            shown(inside),
+            shown(searched),
             output::printable(&info.region)
         ));
     }

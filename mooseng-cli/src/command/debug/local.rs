@@ -43,7 +43,7 @@ pub(super) fn collect(bundle: &mut Bundle, data: Option<&Path>, machine: &Machin
     for config in configs {
         add(bundle, format!("config/{}", name(&config)), &config);
     }
-    // The directories are named by the layout, because `data` may also hold a mount point.
+    // The nodes' directories are taken from the layout. A search of `data` could enter a mount point there, and hang.
     let layout = data.and_then(|data| Some((data, crate::layout::Layout::load(data).ok()??)));
     if let Some((data, layout)) = layout {
         let mounts = layout.mounts(data).into_iter().map(|mount| mount.name);
@@ -114,6 +114,7 @@ fn processes() -> String {
     entries(Path::new("/proc")).filter(is_ours).take(ENTRIES_MAX).map(describe).collect()
 }
 
+/// Lists a directory. One that cannot be read counts as empty, and unreadable entries are skipped.
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }

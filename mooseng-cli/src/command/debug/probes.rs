@@ -58,6 +58,7 @@ pub(super) fn collect(bundle: &mut Bundle, target: &Target, machine: &Machine, t
             Err(error) => bundle.missed(&name, &error.to_string()),
         }
     }
+    // The clock starts at zero here, so `timeout` is one deadline for all queries.
     let clock = SystemClock::default();
     for mut probe in probes {
         while matches!(probe.child.try_wait(), Ok(None)) && clock.monotonic() < timeout {
@@ -81,12 +82,12 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
     }
     let masters: Vec<&str> = replied.iter().map(|master| master.address.as_str()).collect();
     // The queries get their masters from the environment and have no `--data`, so they must be told its admin key.
-    let in_data = match &target.data {
+    let data_admin_key = match &target.data {
         Some(data) if target.master.is_empty() && target.cert_file.is_none() => Some(data.join(ADMIN_KEY)),
         _ => None,
     };
     let program = std::env::current_exe()?;
-    let key_file = target.key_file.clone().or(in_data);
+    let key_file = target.key_file.clone().or(data_admin_key);
     let query = |words: &str| {
         let mut command = Command::new(&program);
         command.args(words.split(' ')).arg("--json").env("MOOSENG_MASTER", masters.join(","));
@@ -105,6 +106,7 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
 
 impl Probe {
     fn start(name: String, mut command: Command) -> io::Result<Self> {
+        // The output goes to files in memory, because a full pipe would block a query until its turn to be read.
         let buffer = || memfd_create("output", MemfdFlags::CLOEXEC).map(File::from);
         let stdout = buffer()?;
         let stderr = buffer()?;

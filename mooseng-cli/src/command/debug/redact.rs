@@ -35,16 +35,17 @@ fn secret_value(text: &[u8]) -> Option<(usize, usize)> {
     let end_of =
         |word: &str| text.get(..word.len())?.eq_ignore_ascii_case(word.as_bytes()).then_some(word.len());
     let assignment = || {
-        let name = SECRET_NAMES.into_iter().find_map(end_of)?;
-        let sign = name + count(&text[name..], |byte| byte == b' ');
-        (text.get(sign) == Some(&b'='))
-            .then(|| sign + 1 + count(&text[sign + 1..], |byte| b" \"'".contains(&byte)))
+        let name_end = SECRET_NAMES.into_iter().find_map(end_of)?;
+        let equals_at = name_end + count(&text[name_end..], |byte| byte == b' ');
+        (text.get(equals_at) == Some(&b'='))
+            .then(|| equals_at + 1 + count(&text[equals_at + 1..], |byte| b" \"'".contains(&byte)))
     };
     // The prefix of a join token is part of the secret, so that secret starts at 0.
     let start = end_of(TOKEN_PREFIX).map(|_| 0).or_else(|| end_of("bearer ")).or_else(assignment)?;
     Some((start, count(&text[start..], |byte| !byte.is_ascii_whitespace() && !b"\"'\\".contains(&byte))))
 }
 
+/// Returns how many bytes at the start of the text match.
 fn count(text: &[u8], matches: impl Fn(u8) -> bool) -> usize {
     text.iter().take_while(|byte| matches(**byte)).count()
 }

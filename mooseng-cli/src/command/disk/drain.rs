@@ -63,8 +63,8 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     let shown = output::name(path);
     if args.dry_run {
         let others = disks(&masters, server)?;
-        let open = others.iter().filter(|disk| disk.disk != *path && disk.state == "read-write");
-        let free_bytes = open.map(|disk| disk.free_bytes).fold(0, u64::saturating_add);
+        let writable = others.iter().filter(|disk| disk.disk != *path && disk.state == "read-write");
+        let free_bytes = writable.map(|disk| disk.free_bytes).fold(0, u64::saturating_add);
         output::line(&format!(
             "{} copies would move to other disks of {name} ({} free), and then to other servers",
             before.copies,
@@ -98,6 +98,7 @@ pub(super) fn wait(query: impl Fn() -> anyhow::Result<Disk>) -> anyhow::Result<D
         if disk.safe_to_pull {
             return Ok(disk);
         }
+        // A disk without known copies is unsafe to pull only if it has containers that could not be loaded.
         if disk.copies == 0 {
             bail!("{} still has containers that are not loaded: see `mooseng health`", disk.disk);
         }
