@@ -1,4 +1,7 @@
 //! Runs the [importers](crate::multiregion::importer), and keeps their unfinished chunks from blocking a drain.
+//!
+//! An importer fetches *extents*, the contents of files at chunk positions, from a source cell. Each extent goes into a
+//! *staged* chunk, which belongs to no file until the round is installed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,6 +26,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct ImportChunks {
     sweep_at: Duration,
+    /// The staged chunk at which the next sweep continues; `None` for the first of all.
     sweep_from: Option<StagedChunk>,
 }
 
@@ -128,8 +132,10 @@ fn send(round: &mut Round<'_>, transfer: Transfer) {
                 source,
                 scope,
                 awaited: rate.is_none(),
+                // A rate of 0 means no limit. Without any rate, the limits of repair would apply.
                 import_rate: rate.or(Some(0)),
                 is_remote: rate.is_some(),
+                // If the server has a copy of the base itself, that copy comes first in the list.
                 base: base.map(|base| {
                     let own = position_in(&base, round.registry, server);
                     Box::new(base.rotated(own.unwrap_or(0)))
@@ -187,6 +193,7 @@ impl StagedExtents<'_> {
         if row.is_uncommitted() {
             Staged::Allocated(chunk, servers)
         } else if row.layout.code().is_none() && servers.iter().all(is_lost) {
+            // No server has a usable copy, so the extent must be staged again.
             Staged::None
         } else {
             Staged::Committed
@@ -267,7 +274,8 @@ impl ImportView for View<'_, '_> {
     }
 
     fn patched(&self, wanted: &WantedExtent) -> Option<ByteRanges> {
-        Some(self.round.state().imports().staged_for(self.source, wanted)?.1.below?.patched)
+        let (_, row) = self.round.state().imports().staged_for(self.source, wanted)?;
+        Some(row.below?.patched)
     }
 
     fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {
@@ -297,9 +305,10 @@ impl ImportView for View<'_, '_> {
             let is_full = candidates
                 .iter()
                 .any(|candidate| candidate.free_bytes < CHUNK_SIZE * (1 + candidate.recently_given));
-            // A class that suits no server has no space either, and must not hold up the files of other classes.
-            let has_all = avoid.is_empty() && round.ledger.availabilities.away() == 0;
-            let is_unsuited = has_all && !candidates.is_empty() && !choice.must_wait;
+            // If every server was considered and none suits the class, that is reported as a lack of space, so that it
+            // does not hold up the files of other classes.
+            let has_considered_all = avoid.is_empty() && round.ledger.availabilities.away() == 0;
+            let is_unsuited = has_considered_all && !candidates.is_empty() && !choice.must_wait;
             return Err(if is_full || is_unsuited {
                 ImportProblem::NoSpace
             } else {

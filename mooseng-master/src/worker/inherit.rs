@@ -52,13 +52,15 @@ impl Worker for Inherit {
         let own = round.group.state();
         let theirs = root.group.state();
         let from = root.position();
+        // A cell that has no settings yet inherits its first rows only once all its masters vote.
         let is_started = own.settings().is_some() || all_masters_vote(round.group);
-        // An earlier leader may have had a newer copy of the root cell.
+        // An earlier leader may have had a newer copy of the root cell. Copying from this one would then undo changes.
         let is_behind = own.cells().inherited().is_some_and(|inherited| inherited > from);
         if theirs.cell_map().cell(own.cell()).is_none() || !is_started || is_behind {
             return;
         }
-        let is_recent = |(since, at)| since == root.unchanged_since && round.now < at + COMPARE_EVERY;
+        let is_recent =
+            |(since, compared_at)| since == root.unchanged_since && round.now < compared_at + COMPARE_EVERY;
         if !self.compared.is_some_and(is_recent) {
             // Rows are copied as they are encoded, so the format version comes first.
             if own.format_version() < theirs.format_version() {

@@ -1,4 +1,8 @@
 //! Makes a member of a shared directory follow the cell map: it admits and evicts peers, and leaves when it is asked to.
+//!
+//! The *cell map* is the root cell's list of all cells. A member also keeps a list of its *peers*, the other members,
+//! in its own log. An attempt to remove a member ends with its *answer*: the member is either *sealed*, or accepts
+//! writes again.
 
 use mooseng_meta::event::{Event, EventRecord};
 use mooseng_meta::members::Members;
@@ -47,10 +51,12 @@ impl Worker for FollowMembers {
         if seal.is_sealed || is_last {
             return;
         }
+        // `attempt` is the attempt at removal that this member has yet to answer, if any.
         let attempt = match listed.phase {
             CellPhase::Removing { attempt } if attempt > seal.answered_attempt => Some(attempt),
             _ => None,
         };
+        // The query with the latest possible time finds any object in the trash.
         if let Some(attempt) = attempt
             && !state.namespace().trash_ending_by(TimeNs::from_raw(i64::MAX), 1).is_empty()
         {
@@ -59,6 +65,11 @@ impl Worker for FollowMembers {
         }
         let sessions =
             if own.flush_attempt().is_some() { state.session_table().sessions() } else { Vec::new() };
+        // The member can leave without a loss if all of these hold:
+        // - It is frozen, and so takes no more changes.
+        // - Its log shows that a peer has acknowledged its state, or that it was never used.
+        // - It has only its root, or the reports show a peer that can replace it.
+        // - It is not installing a round.
         let has_nothing_unique = own.stage == RoleStage::Frozen
             && state.cells().has_nothing_unique()
             && (state.totals().inodes <= 1

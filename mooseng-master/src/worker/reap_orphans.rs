@@ -17,14 +17,15 @@ const INHERITED_MAX: usize = 1 << 16;
 /// Nothing is reaped before every active session that can see it has listed its open files.
 #[derive(Debug, Default)]
 pub(super) struct ReapOrphans {
-    /// The unlinked files that the previous leader had not reaped. A session that lapsed without listing its open files to this leader may
-    /// have any of them open.
+    /// The unlinked files that the previous leader had not reaped; `None` until the first round has read them. A
+    /// session that lapsed without listing its open files to this leader may have any of them open.
     inherited: Option<BTreeSet<InodeId>>,
     /// The inode number at which the next round begins, so that many open files do not hide the others, and no round
     /// passes the deleted rows of the earlier ones.
     next: u64,
-    /// The inode horizon when this leader began. An unlisted session may have dirty data for an older file that a merge
-    /// displaces later, although no user has deleted it.
+    /// The bound of the inode numbers that had been issued when this leader began; `None` before the first round. An
+    /// unlisted session may have dirty data for such a file, which a merge may later turn into an orphan although no
+    /// user has deleted it.
     horizon: Option<u64>,
 }
 
@@ -79,7 +80,8 @@ impl Worker for ReapOrphans {
                 && !round.state().path_table().awaits_commit(*inode)
         };
         let inodes: Vec<InodeId> = orphans.iter().copied().filter(is_unused).take(REAP_MAX).collect();
-        // A full command, or a full page, may have left more behind it.
+        // If the command or the page is full, orphans may be left, and the next round continues after its last one.
+        // Otherwise that round starts again from the lowest number.
         let last = inodes.get(REAP_MAX - 1).or(orphans.get(ORPHANS_MAX - 1));
         self.next = last.map_or(0, |last| last.raw() + 1);
         if !inodes.is_empty() {

@@ -1,4 +1,7 @@
 //! Proposes the steps of promotions and failbacks to a cell's Raft log, and records their events.
+//!
+//! A *role* names the primary among a cell and its mirrors, together with a generation that rises with each promotion.
+//! A cell adopts any greater role that it hears of.
 
 use mooseng_meta::event::{Event, EventRecord};
 use mooseng_meta::mirror::SourceCut;
@@ -68,7 +71,8 @@ impl Worker for FollowRoles {
     }
 }
 
-/// After a handover, records that this cell holds the base that its successor has taken, so that nothing is sent back.
+/// After a handover, the successor has taken a snapshot as the *base* of its rounds to this cell. This records that the
+/// cell already holds that state, so that the successor sends back only later changes.
 fn adopt_base(round: &mut Round<'_>) {
     let cell = round.group.cell();
     let role = round.state().role().role;

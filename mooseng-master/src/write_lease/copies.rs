@@ -75,12 +75,13 @@ struct Job {
     last_wanted: Duration,
     /// The servers that the next attempt avoids.
     failed: Vec<ServerId>,
-    /// The last step, and when it was taken.
+    /// The last step, and when it was taken. With `None`, the next step is due at once.
     last: Option<(CopyStep, Duration)>,
     /// For a clone, the server that was last asked to fill it.
     filler: Option<ServerId>,
     /// For a private copy, the chunk of the present attempt and its deadline.
     attempt: Option<(ChunkId, Duration)>,
+    /// For a private copy, the attempts that have begun.
     attempts: u32,
 }
 
@@ -109,6 +110,7 @@ impl Job {
         }
     }
 
+    /// Returns the next step of a clone. `pending` is the chunk that is allocated for it, if any, with its server.
     fn advance_clone(&mut self, pending: Option<(ChunkId, Awaited)>, is_late: bool) -> CopyStep {
         if let Some((_, Awaited { server, is_up: false })) = pending
             && !self.failed.contains(&server)
@@ -126,10 +128,12 @@ impl Job {
                 self.filler = Some(awaited.server);
                 CopyStep::Fill(chunk)
             }
+            // No chunk is allocated yet, or its server has failed.
             _ => CopyStep::Begin(self.failed.clone()),
         }
     }
 
+    /// Starts an attempt at a private copy, or returns `None` to end the job.
     fn begin_private(&self, now: Duration) -> Option<CopyStep> {
         // A job ends once it has installed its copy. The waiting writer thus gets its grant before another copy begins.
         let is_installed = matches!(self.last, Some((CopyStep::Install(_), _)));
@@ -137,6 +141,7 @@ impl Job {
         (is_wanted && !is_installed).then(|| CopyStep::Begin(self.failed.clone()))
     }
 
+    /// Has the chunk filled, or discards it if an awaited server is down or has missed the deadline.
     fn advance_private(&mut self, chunk: ChunkId, awaited: &[Awaited], now: Duration) -> CopyStep {
         if self.attempt.is_none_or(|(known, _)| known != chunk) {
             self.attempts += 1;

@@ -77,9 +77,13 @@ pub(crate) struct Cutter {
     /// The subscribers that wait, with the time of their last request.
     requests: BTreeMap<CellId, Duration>,
     phase: Phase,
+    /// The earliest time of the next proposal.
     propose_at: Duration,
+    /// The earliest time of the next turn.
     turn_at: Duration,
+    /// The attempts that have reached their time limit.
     attempts: u32,
+    /// One of the leases that prevented a cut in the last turn; `None` if there was none.
     blocker: Option<LeaseConflict>,
     /// Sessions that are not held, because they may need a grant before they can return a lease.
     exempt: BTreeSet<SessionId>,
@@ -154,7 +158,8 @@ impl Cutter {
         blockers: &[CutBlocker],
     ) -> Vec<LeaseConflict> {
         let limit = (HOLD + rtt * ROUND_TRIPS) * 2u32.pow(self.attempts.min(DOUBLINGS_MAX));
-        let begin = Phase::Holding {
+        // This is the phase in case an attempt begins in this turn. Progress can extend it up to the longest limit.
+        let new_attempt = Phase::Holding {
             until: now + limit,
             latest: now + limit * 2u32.pow(DOUBLINGS_MAX - self.attempts.min(DOUBLINGS_MAX)),
             fewest: blockers.len(),
@@ -167,11 +172,12 @@ impl Cutter {
         match &mut self.phase {
             Phase::Idle if are_many => self.phase = Phase::Draining { until: now + DRAIN_MAX },
             Phase::Draining { until } if are_many && now < *until => {}
-            Phase::Idle | Phase::Draining { .. } => self.phase = begin,
+            Phase::Idle | Phase::Draining { .. } => self.phase = new_attempt,
             Phase::Holding { until, .. } if *until <= now => {
                 self.attempts = self.attempts.saturating_add(1);
                 self.phase = Phase::Pausing { until: now + limit * PAUSE_FACTOR, late: blockers.to_vec() };
             }
+            // Leases are coming back, which postpones the end of the attempt.
             Phase::Holding { until, latest, fewest, fewest_since } if blockers.len() < *fewest => {
                 // The first count after an exemption is no progress.
                 if *fewest != usize::MAX {
@@ -180,6 +186,7 @@ impl Cutter {
                 *fewest = blockers.len();
                 *fewest_since = now;
             }
+            // No lease has come back for a while. Their holders may be waiting for a held grant, and are exempted.
             Phase::Holding { fewest, fewest_since, .. }
                 if now >= *fewest_since + STALL + rtt * ROUND_TRIPS =>
             {
@@ -196,7 +203,7 @@ impl Cutter {
                     self.blocker = late.first().map(|blocker| blocker.lease).or(self.blocker);
                     return late.iter().map(|blocker| blocker.lease).collect();
                 }
-                self.phase = begin;
+                self.phase = new_attempt;
             }
         }
         blockers.iter().map(|blocker| blocker.lease).collect()

@@ -108,7 +108,8 @@ pub(crate) fn blocking_pin(state: &MetaState, command: &Command) -> Option<Lease
         }
         ContentCommand::GrantParts { inode, index, .. } => {
             let blocking = pinned(*inode, *index)?;
-            state.cuts().awaits_clone((*inode, *index), true).then_some(blocking)
+            let has_servers = true;
+            state.cuts().awaits_clone((*inode, *index), has_servers).then_some(blocking)
         }
         ContentCommand::JoinChain { inode, chunk, .. } => pinned(*inode, state.chunk(*chunk)?.index),
         ContentCommand::CommitWrite { inode, chunks, .. } => {
@@ -141,7 +142,9 @@ fn blocking_chunk(
     let is_held = match found.first().filter(|(at, ..)| *at == index) {
         // The file has no chunk at this index yet.
         None => cutter.holds(session),
+        // The chunk is leased already, so this is no new lease.
         Some((_, _, row)) if row.lease.is_some() => false,
+        // A new lease waits for a cut, a decoding, the repair of a quiesced chunk, or a private copy of a patch.
         Some((_, chunk, row)) => {
             cutter.holds(session)
                 || chunk_to_decode(state, *chunk, row).is_some()
@@ -153,6 +156,8 @@ fn blocking_chunk(
 }
 
 /// Returns the erasure-coded chunk that must be decoded into full copies before a file's chunk can be written again.
+/// That is the base of a full, idle patch that only this file has, or the chunk itself if the format version has no
+/// patches.
 pub(crate) fn chunk_to_decode(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<ChunkId> {
     match &row.below {
         Some(below) => {

@@ -86,7 +86,8 @@ impl Cut {
         }
     }
 
-    /// Returns whether chunks of lapsed sessions have yet to be copied. Other writers run meanwhile.
+    /// Asks for the *stand-ins* that are missing: copies, for the snapshot, of the chunks that lapsed sessions have
+    /// leased. Returns whether any is missing. The cutter then starts afresh, so that other writers run meanwhile.
     fn awaits_stand_ins(&mut self, state: &MetaState, now: Duration, work: &mut CutWork) -> bool {
         let missing = state.trees().missing_stand_ins(self.wanted.root, COPIES_MAX);
         let Some(first) = missing.first() else { return false };
@@ -105,7 +106,8 @@ impl Cut {
         let recalls = self.cutter.turn(now, rtt, &blockers);
         self.blocker = recalls.first().map(|recall| recall.holder);
         work.recalls.extend(recalls);
-        work.releases_writers |= was_holding && !self.cutter.is_holding() || self.cutter.has_exemptions();
+        // Writers may continue if the hold has ended, or if some of them are exempt from it.
+        work.releases_writers |= (was_holding && !self.cutter.is_holding()) || self.cutter.has_exemptions();
         if blockers.is_empty() {
             work.proposals.push(self.wanted.clone());
             self.turn_at = now + PROPOSE_EVERY + rtt;
@@ -186,6 +188,8 @@ impl TreeCuts {
         else {
             return None;
         };
+        // A request waits if a cut holds its session and covers its file, the chunk has no lease yet, and the request
+        // has no stored reply.
         let is_held = self
             .cuts
             .values()

@@ -1,4 +1,8 @@
 //! Assesses chunks, and records in the ledger their health and what they need.
+//!
+//! A chunk is *marked* if it is to be examined at a given time. To *quiesce* a chunk is to keep writers away from it,
+//! so that repair can work on it. A chunk is *sought* while repair looks for it on other servers, or under other
+//! versions, than its row has.
 
 use mooseng_meta::ChunkRow;
 use mooseng_types::{ChunkId, Goal};
@@ -81,14 +85,16 @@ impl Examiner<'_, '_> {
     pub(super) fn examine(&mut self, chunk: ChunkId, row: Option<ChunkRow>) {
         let is_settled = !self.round.ledger.awaits_report(chunk, self.round.now);
         // `assess` consumes the row, so a copy is kept, but only if regions are in use.
-        let with_regions = self.round.state().regions().protection().map(|_| row.clone());
+        let kept_row = self.round.state().regions().protection().map(|_| row.clone());
         self.assess(chunk, row);
-        if let Some(row) = with_regions {
+        if let Some(row) = kept_row {
             regions::note_dependence(self.round, chunk, row.as_ref(), is_settled);
         }
     }
 
-    /// After a restore, news of a successor concern its patch, and news of a patch concern the chunk underneath it.
+    /// Marks the chunk whose search this one may affect, in a cell that has been restored. If this chunk is a successor
+    /// (the result of merging a patch), that is the patch. If it is a patch, that is its base, provided that the base
+    /// is sought.
     fn mark_relatives(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) {
         let state = self.round.state();
         if !state.timelines().was_restored() {
@@ -105,7 +111,8 @@ impl Examiner<'_, '_> {
         }
     }
 
-    /// Returns the goals of a chunk unless it has the common one, and follows what its holders need.
+    /// Returns the goals of a chunk, or `None` if it has no row or the common goal applies. Also records in the ledger
+    /// whether its holders have different goals, and whether they must be scanned.
     fn own_goals(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) -> Option<Vec<Goal>> {
         let row = row.filter(|row| self.goal.is_none() || row.is_detached() || row.is_shared());
         let demand = row.map(|row| self.round.inspector().demand(chunk, row));
@@ -121,6 +128,7 @@ impl Examiner<'_, '_> {
         demand.map(|demand| demand.goals)
     }
 
+    /// Records a chunk's health and next step in the ledger, and ends its job if that no longer serves the step.
     fn assess(&mut self, chunk: ChunkId, row: Option<ChunkRow>) {
         self.mark_relatives(chunk, row.as_ref());
         if self.examine_uncommitted(chunk, row.as_ref()) {
@@ -181,13 +189,14 @@ impl Examiner<'_, '_> {
                 None
             }
         };
-        let is_finding =
+        let may_find_data =
             matches!(step, Some(Step::Verify { .. } | Step::Add { .. } | Step::MoveShard { .. }));
-        if is_finding && self.round.ledger.is_missing(chunk) {
+        if may_find_data && self.round.ledger.is_missing(chunk) {
             self.round.ledger.sought.insert(chunk);
         }
         if step.is_none() && self.round.ledger.quiescer.knows(chunk) {
-            // The chunk only waits for its writer, so its failed attempts still count.
+            // Without a step, `follow` would also forget the chunk's failed attempts. This chunk only waits for its
+            // writer, so they must still count.
             self.jobs.forget(chunk);
         } else {
             self.jobs.follow(chunk, step.as_ref());
@@ -223,6 +232,7 @@ impl Examiner<'_, '_> {
             self.note_misplacement(chunk, view.moves.blocked_by());
         }
         let round = &mut *self.round;
+        // A copy may seem lost or stale only because its server's report is old, so the chunk is examined again.
         if !round.ledger.awaits_report(chunk, round.now)
             && view.listed.iter().any(|copy| !has_reported(round, copy))
         {

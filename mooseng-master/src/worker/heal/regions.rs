@@ -21,19 +21,20 @@ pub(super) fn with_patience<'a>(
 ) -> impl Fn(&str, &dyn Fn(Duration) -> Availability) -> Availability + 'a {
     let rule = round.state().regions().protection();
     let views = rule.map(|rule| round.registry.regions(rule, round.now)).unwrap_or_default();
-    move |region, standing| {
-        let Some((rule, view)) = rule.zip(views.iter().find(|view| view.name == region)) else {
-            return standing(led_since);
+    move |region, availability_since| {
+        let view = views.iter().find(|view| view.name == region);
+        let (Some(rule), Some(view)) = (rule, view) else {
+            return availability_since(led_since);
         };
         let returned = round.ledger.failover.returned_at(region).unwrap_or(led_since);
         let extra = round.limits.tuning.repair_delay * (REGION_DELAYS - 1);
         if rule.state.degraded() == Some(region) {
-            standing(round.ledger.failover.degraded_since().unwrap_or(round.now) + extra)
+            availability_since(round.ledger.failover.degraded_since().unwrap_or(round.now) + extra)
         } else if !view.is_up {
             // Replacing the copies of a region that has not been declared lost would bypass that decision.
-            standing(round.now)
+            availability_since(round.now)
         } else {
-            standing(led_since.max(returned))
+            availability_since(led_since.max(returned))
         }
     }
 }
@@ -80,8 +81,8 @@ pub(super) fn note_dependence(
     }
 }
 
-/// Returns the step, unless it would leave a chunk dependent on one region while that is forbidden. A new layout that
-/// would is built again under another version.
+/// Returns the step, unless it would leave a chunk dependent on one region while that is forbidden. Such a removal
+/// gives `None`. Such a new layout gives a step that issues another version, under which the layout is built again.
 pub(super) fn permitted(round: &Round<'_>, chunk: ChunkId, step: Step) -> Option<Step> {
     let rule = round.state().regions().protection().filter(|rule| rule.is_protected() && step.is_change());
     let Some(rule) = rule else { return Some(step) };

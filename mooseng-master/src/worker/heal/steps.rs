@@ -8,7 +8,7 @@ use super::regions;
 use crate::repair::{ChunkView, CopyState, ShardView, Step, Tally, Urgency, assess, next_encoding_step};
 use crate::worker::Round;
 
-/// A chunk's health and its next repair step.
+/// A chunk's health, which is `None` before its first commit, and its next repair step, if it needs one.
 type Assessment = (Option<Tally>, Option<(Urgency, Step)>);
 
 /// Returns a chunk's health, and the step that may be taken now.
@@ -19,20 +19,21 @@ pub(super) fn next_step(
     shards: Option<&ShardView>,
 ) -> Assessment {
     let (tally, next) = needed_step(round, chunk, view, shards);
-    // A change of an open tail would be refused, and repeated only a minute later. Closing the tail has the chunk
+    // An *open tail* is a file's last chunk whose copies may have synced bytes beyond the committed length. A change of
+    // it would be refused, and repeated only a minute later. So it gets no step: closing the tail has the chunk
     // assessed again.
     if next.as_ref().is_some_and(|(_, step)| step.is_change()) && is_open_tail(round, chunk) {
         return (tally, None);
     }
     // The copy that is removed may be the only one left, unless the reports on all copies are current.
-    let is_in_time = |step: &Step| match step {
+    let is_safe_now = |step: &Step| match step {
         Step::Remove { server } => {
             view.unreported.is_empty()
-                && view.listed.iter().all(|copy| copy.0 != *server || has_reported(round, copy))
+                && view.listed.iter().all(|copy @ (holder, _)| holder != server || has_reported(round, copy))
         }
         _ => true,
     };
-    (tally, next.filter(|(_, step)| is_in_time(step)))
+    (tally, next.filter(|(_, step)| is_safe_now(step)))
 }
 
 fn is_open_tail(round: &Round<'_>, chunk: ChunkId) -> bool {
@@ -53,11 +54,11 @@ pub(super) fn needed_step(
 ) -> Assessment {
     let (tally, next) = assess(view).unzip();
     // Masters of an earlier release cannot decode these entries.
-    let is_known = |step: &Step| {
-        let settles = matches!(step, Step::BeginReconcile { .. } | Step::EndReconcile { .. });
-        !settles || round.state().format_version() >= FormatVersion::CLASSES
+    let is_supported = |step: &Step| {
+        let reconciles = matches!(step, Step::BeginReconcile { .. } | Step::EndReconcile { .. });
+        !reconciles || round.state().format_version() >= FormatVersion::CLASSES
     };
-    let next = next.flatten().filter(|(_, step)| is_known(step));
+    let next = next.flatten().filter(|(_, step)| is_supported(step));
     let is_committed = tally.is_some();
     let next = match shards {
         Some(shards) if is_committed && round.state().format_version() >= FormatVersion::CODES => {
@@ -68,8 +69,8 @@ pub(super) fn needed_step(
     (tally, next.and_then(|(urgency, step)| Some((urgency, regions::permitted(round, chunk, step)?))))
 }
 
-/// Whether a copy's lost or stale state is backed by a recent report. A silent server may hold data written since its
-/// last one.
+/// Whether a copy's state can be trusted. A lost or stale state needs a recent report, because a silent server may hold
+/// data written since its last one. Any other state is trusted.
 pub(super) fn has_reported(round: &Round<'_>, (server, state): &(ServerId, CopyState)) -> bool {
     let heard = || round.registry.get(*server).filter(|server| !server.is_in_full_report())?.heard;
     let is_recent = |heard: Duration| round.now.saturating_sub(heard) < round.limits.report_lag / 2;

@@ -76,6 +76,8 @@ impl Examiner<'_, '_> {
             Scope::Dependent => batch.add_ids(ledger.dependent.iter_from(from)),
             Scope::Stuck => ledger.stuck.lists().for_each(|chunks| batch.add_ids(chunks.iter_from(from))),
             Scope::Mixed => batch.add_ids(ledger.mixed.iter_from(from)),
+            // This scope keeps its own position in the queue of files. So the sweep stays at its start until the queue
+            // is empty, and then ends.
             Scope::Files => return if self.sweep_files(limit) { sweep.chunks.end } else { from },
         }
         let chunks = batch.chunks.into_iter().take_while(|(chunk, _)| *chunk < batch.covered.end);
@@ -103,7 +105,8 @@ impl Examiner<'_, '_> {
     fn add_reported(&self, batch: &mut Batch, server: Option<ServerId>) {
         let cell = self.round.group.cell();
         let Range { start, end } = batch.covered.clone();
-        // The root cell is also responsible for the chunks of removed cells.
+        // The root cell is also responsible for the chunks of removed cells. If there are any, the search is therefore
+        // not limited to the cell's own ids.
         let ours = match self.round.state().cell_map().removed.is_empty() {
             true => chunk_ids(cell),
             false => start..end,
@@ -131,6 +134,7 @@ impl Examiner<'_, '_> {
                 last = *index;
                 self.examine(*chunk, row);
             }
+            // A file that has used up the limit may have more chunks, so it returns to the front of the queue.
             if chunks.len() >= left
                 && let Some(next) = last.raw().checked_add(1)
             {

@@ -24,7 +24,8 @@ struct Shards<'a> {
 }
 
 impl<'a> RoundView<'a, '_> {
-    /// Chooses the servers for these shards, or for the full copies that replace shards.
+    /// Chooses the servers for these shards, or for the full copies that replace shards. Index 0 stands for a full
+    /// copy. An empty result means that no transfer can start now.
     pub(in crate::worker::heal) fn place_replicas(
         &self,
         chunk: ChunkId,
@@ -47,7 +48,7 @@ impl<'a> RoundView<'a, '_> {
             view.indexes().zip(&view.listed).map(|(index, (server, state))| (*server, index, *state));
         // Only replicas of this version count as present: the committed one if shards join an existing layout, and the
         // granted one for a new layout. Leftovers of a failed attempt have a different version and are replaced.
-        let made = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
+        let current_version = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
         // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
         // another. Nor must the successor of a leaving shard, which waits for the lost ones.
         let unlisted = view
@@ -55,24 +56,24 @@ impl<'a> RoundView<'a, '_> {
             .iter()
             .copied()
             .filter(|(_, index, _)| indexes.contains(index) || !view.has_shard(*index));
-        let there = listed.chain(unlisted).filter(|(_, index, state)| {
-            matches!(state, CopyState::Good { version, .. } if *version == made)
+        let present = listed.chain(unlisted).filter(|(_, index, state)| {
+            matches!(state, CopyState::Good { version, .. } if *version == current_version)
                 && is_shard(*index) == builds_shards
         });
-        let there: Vec<(ServerId, u8)> = match view.code {
+        let present: Vec<(ServerId, u8)> = match view.code {
             None if builds_shards => {
-                view.spread(made).into_iter().map(|(index, (server, _))| (server, index)).collect()
+                view.spread(current_version).into_iter().map(|(index, (server, _))| (server, index)).collect()
             }
-            _ => there.map(|(server, index, _)| (server, index)).collect(),
+            _ => present.map(|(server, index, _)| (server, index)).collect(),
         };
-        let has_one: Vec<ServerId> = there.iter().map(|(server, _)| *server).collect();
-        let candidates = self.candidates(&has_one);
+        let occupied: Vec<ServerId> = present.iter().map(|(server, _)| *server).collect();
+        let candidates = self.candidates(&occupied);
         // Shards that are leaving and duplicate shards do not occupy a placement slot.
         let mut seen = BTreeSet::new();
         let stays = |(server, index): &&(ServerId, u8)| {
             !view.leaving.contains(server) && (!is_shard(*index) || seen.insert(*index))
         };
-        let staying: Vec<ServerId> = there.iter().filter(stays).map(|(server, _)| *server).collect();
+        let staying: Vec<ServerId> = present.iter().filter(stays).map(|(server, _)| *server).collect();
         if !builds_shards {
             let goal = goal.while_written();
             let taken = self.known(staying.iter().copied());
@@ -81,22 +82,23 @@ impl<'a> RoundView<'a, '_> {
                 indexes.iter().copied().zip(placed.iter().map(|placed| placed.server)).collect()
             });
         }
-        let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
+        let is_good = |index: &u8| present.iter().any(|(_, other)| other == index);
         // The chunk has a code only if it is stored as shards already. Unless lost shards are being rebuilt, an absent
         // shard that may return keeps its place.
         let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
         let away =
             view.listed.iter().filter(|(_, state)| view.code.is_some() && !are_lost && state.may_return());
         let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
-        let mislabelled = &self.mislabelled(goal, &there);
+        let mislabelled = &self.mislabelled(goal, &present);
         let shards = Shards { chunk, goal, strictness, indexes, staying: &staying, mislabelled };
         let has_regions = self.round.state().regions().protection().is_some();
-        let limited = if has_regions { view.code.or(view.wanted) } else { None };
-        let place = |among: &[Candidate<'a>]| match limited {
+        let limiting_code = if has_regions { view.code.or(view.wanted) } else { None };
+        let place = |among: &[Candidate<'a>]| match limiting_code {
             Some(code) => self.place_within_limits(shards, code, are_lost, among.to_vec()),
             None => self.place_together(shards, among),
         };
-        // An early shard of a new layout could take the only server that suits a later one, so all start together.
+        // If the shards of a new layout need different labels, an early shard could take the only server that suits a
+        // later one. So they start all together, or not at all.
         if view.code.is_none() && goal.copies().windows(2).any(|pair| pair[0] != pair[1]) {
             let place_all =
                 |among: &[Candidate<'a>]| Some(place(among)).filter(|all| all.len() == indexes.len());
@@ -153,7 +155,8 @@ impl<'a> RoundView<'a, '_> {
         }
         let open: Vec<_> = free.iter().filter(|candidate| room.has(candidate.region)).copied().collect();
         let together = self.place_together(shards, &open);
-        // A joint choice is used if it places every shard within the limits. That is tried on a copy of `room`.
+        // The joint choice is used only if it places every shard within the limits. `take` uses up a region's room, so
+        // the test runs on a copy of `room`.
         let mut left = room.clone();
         if together.len() == indexes.len()
             && together.iter().all(|(_, id)| left.take(self.round.registry.region_of(*id)))
@@ -167,19 +170,22 @@ impl<'a> RoundView<'a, '_> {
             let is_open = |candidate: &Candidate<'_>| {
                 room.has(candidate.region) && taken.iter().all(|other| other.server != candidate.server)
             };
+            // A shard may go to a region without room only if the caller allows that, the regions are not protected at
+            // present, and no region with room has a server for it.
             let exceeds = may_exceed && !rule.is_protected() && !all.iter().any(is_open);
             let allowed: Vec<_> =
                 free.iter().filter(|candidate| exceeds || is_open(candidate)).copied().collect();
             // Shards of other groups would fill this group's slots, so only the limit accounts for them.
             let choice = self.choose(chunk, &goal.shard_group(index).0, strictness, &allowed, &[]);
-            let spread = |placed: &&Placed| {
+            // The best server has the right labels, and then the fewest other shards on its host.
+            let rank = |placed: &&Placed| {
                 let chosen = allowed.iter().find(|candidate| candidate.server == placed.server);
-                let shares = |other: &&Candidate<'_>| {
+                let is_on_same_host = |other: &&Candidate<'_>| {
                     chosen.is_some_and(|chosen| (chosen.region, chosen.host) == (other.region, other.host))
                 };
-                (!placed.is_right, taken.iter().filter(shares).count())
+                (!placed.is_right, taken.iter().filter(is_on_same_host).count())
             };
-            let best = choice.placed.iter().min_by_key(spread).map(|placed| placed.server);
+            let best = choice.placed.iter().min_by_key(rank).map(|placed| placed.server);
             if let Some(at) = free.iter().position(|candidate| Some(candidate.server) == best) {
                 let chosen = free.remove(at);
                 room.take(chosen.region);
