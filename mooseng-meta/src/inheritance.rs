@@ -47,6 +47,7 @@ impl InheritedRow {
             }
             // Table `y` has the storage classes. Class 0 is the default one, which cannot be deleted.
             [b'y', 0, 0] if value.is_none() => false,
+            // In the following rows, a deletion and any value that decodes are valid.
             [b'y', _, _] => value.map(StorageClass::decode).transpose().map(|_| true)?,
             _ if key == key::VALUES => value.map(NamedValues::decode).transpose().map(|_| true)?,
             _ if key == key::TOPOLOGY => value.map(Topology::decode).transpose().map(|_| true)?,

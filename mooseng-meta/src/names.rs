@@ -44,10 +44,10 @@ pub fn names_in_view(
     let above = directories_above(&state, entries.values().flatten().map(|(directory, _)| *directory));
     let names = |&inode: &InodeId| {
         let row = state.tables.inode(inode);
-        let root = inode == cell.root();
+        let is_root = inode == cell.root();
         let links = row.as_ref().map_or(0, |row| if row.is_dir() { row.nlink.min(1) } else { row.nlink });
         let paths = entries.get(&inode).into_iter().flatten().map(|entry| path(&above, cell.root(), entry));
-        let paths = if root { vec![b"/".to_vec()] } else { paths.collect() };
+        let paths = if is_root { vec![b"/".to_vec()] } else { paths.collect() };
         Names { inode, exists: row.is_some(), links, paths }
     };
     Ok(inodes.iter().map(names).collect())
@@ -60,6 +60,7 @@ fn entries_of(state: &MetaState, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<En
         let links = if row.is_dir() { row.nlink.min(1) } else { row.nlink };
         (links > 0 && *inode != state.cell().root()).then_some((*inode, links as usize))
     };
+    // `remaining` has the number of names that each object has yet to be found under.
     let mut remaining: BTreeMap<InodeId, usize> = inodes.iter().filter_map(links).collect();
     let trashed = |inode: &InodeId| {
         let last = state.tables.trashed(*inode)?;
@@ -112,6 +113,7 @@ pub(crate) fn directories_above(
                     found.insert(directory, (trashed.parent, trashed.name.as_bytes().to_vec()));
                     trashed.parent
                 }
+                // A `.snapshots` directory has no entry in its parent.
                 None if state
                     .tables
                     .rows
@@ -125,6 +127,7 @@ pub(crate) fn directories_above(
                 None => {
                     let is_first_visit = in_parent.entry(row.parent).or_default().insert(directory);
                     if !is_first_visit {
+                        // An earlier walk has collected the directories above this one.
                         break;
                     }
                     row.parent

@@ -30,6 +30,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     });
 }
 
+/// Checks an object's flags against the cell map. `is_pinned` tells whether the map has it on the path of a junction.
 pub(super) fn check_object(findings: &mut Findings<'_>, inode: InodeId, flags: InodeFlags, is_pinned: bool) {
     let map = findings.state.cell_map();
     let is_junction = is_pinned && map.junction_at(inode).is_some_and(|junction| map.is_linked(junction.id));
@@ -50,6 +51,7 @@ fn check_junction(findings: &mut Findings<'_>, junction: &Junction) {
     let is_intact =
         tables.inode(junction.inode).is_some_and(|row| row.is_dir() && row.size == 0 && row.rdev == rdev);
     findings.require(is_intact, || format!("{} is not the empty directory of junction {id}", junction.inode));
+    // A shared directory names no primary, because every member accepts writes.
     let has_primary = tables
         .cell_map
         .cells_of(junction.id)

@@ -11,6 +11,7 @@ use crate::key;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
+    // The reservations that the sessions list. Each is removed when its row is found, so those that remain lack one.
     let mut listed = BTreeSet::new();
     each(state, key::SESSION_RESERVATIONS, |key, value| {
         let session = SessionId::from_raw(key::number_at(key, key::SESSION_RESERVATIONS.len()));
@@ -24,6 +25,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         let first = ChunkId::from_raw(key::number_at(key, key::CHUNK_RESERVATIONS.len()));
         let row: ChunkReservation = decode(key, value);
         let (_, position) = position_of(first);
+        // A reservation begins at an aligned id, which is its position 0.
         let is_valid =
             state.format_version() >= FormatVersion::PACKED && position == 0 && !row.servers.is_empty();
         findings.require(is_valid, || format!("the reservation at {first} is invalid"));

@@ -1,4 +1,8 @@
 //! Checks chunks, their positions in files and their leases.
+//!
+//! The first byte of a key names its table: `c` has the chunks, `f` the chunks of each file, `g` the dead chunks, `h`
+//! the server-to-chunk index and `l` the write leases. A `Balance` compares two tables by sums of hashes. Where they
+//! differ, the chunks are *suspect*, and are then checked row by row.
 
 use std::collections::BTreeSet;
 
@@ -82,6 +86,7 @@ fn check_ids(findings: &mut Findings<'_>, live: &IdSet) {
     let total = counters.totals.chunks;
     findings.require(total == counted, || format!("found {counted} chunks, but the counter is {total}"));
     let cell = findings.state.cell();
+    // Ids are ordered by cell and then by count, so it suffices to check the lowest live id and the highest of all.
     for chunk in live.iter().take(1).map(ChunkId::from_raw).chain(newest) {
         findings
             .require(chunk.cell() == cell, || format!("{chunk} belongs to {}, not to {cell}", chunk.cell()));
@@ -162,9 +167,10 @@ pub(super) fn check_allocation(findings: &mut Findings<'_>, inode: InodeId, file
 
 /// Returns a test of whether the server-to-chunk index must list a chunk yet.
 fn indexed(state: &MetaState) -> impl Fn(ChunkId) -> bool + use<> {
-    let kept = state.format_version() >= FormatVersion::IDENTITY;
+    let has_index = state.format_version() >= FormatVersion::IDENTITY;
+    // While the index is being built, it covers the chunks below `next`. `None` means that it is complete.
     let next = state.tables.indexed_to();
-    move |chunk| kept && next.is_none_or(|next| chunk < next)
+    move |chunk| has_index && next.is_none_or(|next| chunk < next)
 }
 
 fn replica_fact(server: ServerId, replica: ReplicaId) -> [u64; 2] {
@@ -183,15 +189,16 @@ fn check_replica_index(findings: &mut Findings<'_>, mut index: Balance) {
     if !index.has_suspects() {
         return;
     }
-    let kept = tables.format_version >= FormatVersion::IDENTITY;
+    let has_index = tables.format_version >= FormatVersion::IDENTITY;
     let indexed = indexed(state);
     each(state, b"h", |key, _| {
         let Some(entry) = key::parse_replica(key) else { return };
-        let chunk = entry.1.chunk();
-        let is_true = || {
+        let (_, replica) = entry;
+        let chunk = replica.chunk();
+        let is_in_row = || {
             tables.chunk(chunk).is_some_and(|row| row.layout.replicas(chunk).any(|listed| listed == entry))
         };
-        findings.require(!index.is_suspect(chunk.raw()) || kept && is_true(), || stray(Some(entry)));
+        findings.require(!index.is_suspect(chunk.raw()) || (has_index && is_in_row()), || stray(Some(entry)));
     });
     each_suspect(state, &index, |chunk, row| {
         if !indexed(chunk) {
@@ -225,6 +232,7 @@ fn check_row(
     findings.require(is_aligned, || format!("{chunk} has a hole that is not made of whole blocks"));
     if let Some(below) = &row.below {
         let tables = &findings.state.tables;
+        // A base must never change. It is either shared, or erasure-coded and underneath a patch that is not shared.
         let is_immutable = |base: &ChunkRow| {
             tables.shared_chunks().is_shared_chunk(below.chunk)
                 || base.layout.code().is_some() && !row.is_shared()

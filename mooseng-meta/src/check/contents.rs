@@ -1,4 +1,6 @@
 //! Checks what objects have beside their chunks: inline content, link targets and extended attributes.
+//!
+//! Their tables are `n`, `t` and `x`, in that order.
 
 use mooseng_types::{FileKind, INLINE_MAX, InodeId};
 
@@ -13,6 +15,7 @@ pub(super) struct Contents {
     with_xattrs: IdSet,
     /// The number of link targets whose symbolic links have not been seen yet.
     targets: u64,
+    /// Whether each symbolic link so far has a target of the length that its inode records.
     do_targets_match: bool,
 }
 
@@ -48,7 +51,9 @@ impl Contents {
         if row.kind == FileKind::Symlink {
             let length = state.tables.rows.read(&key::target(inode), |target| target.len() as u64);
             self.do_targets_match &= length == Some(row.size);
-            self.targets -= u64::from(length.is_some()).min(self.targets);
+            if length.is_some() {
+                self.targets = self.targets.saturating_sub(1);
+            }
         }
         let mut existing = 0;
         let recorded = u64::from(row.xattr_names);

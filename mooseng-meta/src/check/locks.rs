@@ -18,6 +18,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         format!("there are lock rows at format version {}", state.format_version())
     });
     for (inode, file) in &locks.files {
+        // An inode number in the range of snapshots has no inode row of its own, and is exempt.
         findings.require(findings.exists(*inode) || mooseng_types::snapshot::is_in_range(*inode), || {
             format!("{inode} has locks, but does not exist")
         });
@@ -29,7 +30,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         findings.require(conflict.is_none(), || format!("{inode} has conflicting locks: {conflict:?}"));
     }
     for (&(session, inode), &count) in &locks.lock_counts {
-        // A count of 0 stands for the delegation, which excludes the locks of all sessions.
+        // A count of 0 stands for the delegation, which excludes the locks of all sessions. So the session of such a
+        // count must be the delegate, and a file with any other count must have none.
         let is_consistent = locks.delegate(inode) == (count == 0).then_some(session);
         findings.require(is_consistent, || format!("{inode} is delegated, but {session} also holds it"));
     }

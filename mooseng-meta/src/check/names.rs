@@ -1,4 +1,7 @@
 //! Checks directories and the links of objects.
+//!
+//! A `Balance` compares the inodes with the entries by sums of hashes. Only the objects whose sums differ are then
+//! counted exactly. An *unnamed* object is one that awaits its name from a round of another cell.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +51,7 @@ impl Links {
 /// then [`Names::check_object`] for each object.
 pub(super) struct Names {
     balance: Balance,
-    /// The objects other than directories that record no parent.
+    /// The objects other than directories that record no parent, which is stored as parent 0.
     parentless: IdSet,
     /// The objects that record a parent, but have several names.
     misplaced: IdSet,
@@ -166,16 +169,16 @@ impl Names {
     /// Checks that the parent chain of a linked directory reaches the root.
     fn check_path(&mut self, findings: &mut Findings<'_>, dir: InodeId, parent: InodeId) {
         let tables = &findings.state.tables;
-        let mut way = IdSet::default();
+        let mut visited = IdSet::default();
         let mut at = dir;
         // The walk ends at a directory that was checked before, or at one that it has already passed. A missing
         // directory counts as its own parent.
-        while !self.reached.contains(at.raw()) && way.insert(at.raw()) {
+        while !self.reached.contains(at.raw()) && visited.insert(at.raw()) {
             at = if at == dir { parent } else { tables.inode(at).map_or(at, |row| row.parent) };
         }
         findings
             .require(self.reached.contains(at.raw()), || format!("{dir} cannot be reached from the root"));
-        for id in way.iter() {
+        for id in visited.iter() {
             self.reached.insert(id);
         }
     }
@@ -199,6 +202,7 @@ fn check_links(findings: &mut Findings<'_>, links: Links, inode: InodeId, row: &
     findings.require(!is_unnamed || (!nameless && names == 0), || {
         format!("{inode} awaits a name from a round, but has one or is deleted")
     });
+    // The link count is 0 exactly for a deleted object, and for an unnamed one that is not a directory.
     findings.require((nameless || (is_unnamed && !row.is_dir())) == (row.nlink == 0), || {
         let not = if nameless { "" } else { "not " };
         format!("{inode} has {} links and is {not}an orphan or in the trash", row.nlink)
@@ -211,8 +215,8 @@ fn check_links(findings: &mut Findings<'_>, links: Links, inode: InodeId, row: &
         findings.require(row.nlink == names, || format!("{inode} has {} links, {names} entries", row.nlink));
         return;
     }
-    let root = inode == findings.root();
-    let names_wanted = u32::from(!root && !nameless && !is_unnamed);
+    let is_root = inode == findings.root();
+    let names_wanted = u32::from(!is_root && !nameless && !is_unnamed);
     findings
         .require(names == names_wanted, || format!("directory {inode} has {names} entries that refer to it"));
     findings
@@ -224,7 +228,7 @@ fn check_links(findings: &mut Findings<'_>, links: Links, inode: InodeId, row: &
     findings.require(row.nlink == links_wanted, || {
         format!("{inode} has {} links, not {links_wanted}", row.nlink)
     });
-    let above = if root || is_unnamed { Some(findings.root()) } else { above };
+    let above = if is_root || is_unnamed { Some(findings.root()) } else { above };
     findings.require(above == Some(row.parent), || {
         format!("{inode} records the parent {}, but its entry is in {above:?}", row.parent)
     });

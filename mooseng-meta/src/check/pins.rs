@@ -1,4 +1,7 @@
 //! Checks pins, pending clones and stored content tags.
+//!
+//! A *pin* is the claim of a mirror's open snapshot on a chunk that the mirror has yet to fetch. A `Shared` pin has its
+//! bytes in the file's own chunk, and a `Preserved` pin in a detached or shared chunk.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +18,8 @@ use crate::snapshot::SnapshotId;
 /// Adds the detached chunks that snapshots own to `owned`.
 pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet) {
     let state = findings.state;
+    // These are counted from the pins and then compared with the stored numbers: the pins of each detached chunk, and
+    // the preserved bytes of each snapshot.
     let mut references = BTreeMap::<u64, u64>::new();
     let mut bytes = BTreeMap::<u64, u64>::new();
     each(state, key::PINS, |key, value| {

@@ -13,7 +13,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let is_unused = *security == Security::default() && state.access().node_certificates().is_empty();
     let may_have = state.cell() == CellId::ROOT && state.format_version() >= FormatVersion::SECURITY;
     findings.require(is_unused || may_have, || "this cell must not have a security policy".into());
-    // `since` is the number of the policy that added an authority. A revoked node has such a number too.
+    // `since` is the number of the policy that added an authority, and the newest authority comes first. A revoked node
+    // has such a number too.
     let since = || security.authorities.iter().map(|authority| authority.since);
     findings.require(since().is_sorted_by(|newer, older| newer > older), || {
         "the certificate authorities are out of order".into()

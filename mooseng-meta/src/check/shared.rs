@@ -1,4 +1,7 @@
 //! Checks that the map of a shared directory, its indexes and the tree agree.
+//!
+//! The *map* has a row for each path, with that path's concurrent versions and the inodes that hold them. The *tree* is
+//! the ordinary directory entries that clients see. A *dot* identifies one change.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +24,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let mut counts = SharedCounts::default();
     let mut pending = 0;
     let mut hashes = 0;
+    // The inodes that the map refers to.
     let mut bound = IdSet::default();
     each(state, keys::PATHS, |key, value| {
         let Some(path) = keys::parse_path(key) else {
@@ -64,6 +68,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     });
 }
 
+/// Whether the index of path hashes must list this path: it is a directory, or has been one.
 fn has_hash(row: &PathRow) -> bool {
     row.directory.is_some() || row.entry.directory_attributes().is_some()
 }
@@ -109,9 +114,10 @@ fn check_inodes(findings: &mut Findings<'_>, path: &PathKey, row: &PathRow) {
     }
 }
 
+/// Whether an inode is bound to this path, and has this name in the path's directory.
 fn is_named(state: &MetaState, path: &PathKey, name: &FileName, wanted: Dentry) -> bool {
     let tables = &state.tables;
-    // While paths move, `check_names` compares those that must be current.
+    // While the map lags behind a rename, the name may differ. `check_names` then compares those that must be current.
     (tables.path_table().is_moving_paths()
         || tables.path_table().directory_at(path.parent).and_then(|parent| tables.dentry(parent, name))
             == Some(wanted))
@@ -141,6 +147,7 @@ fn check_names(findings: &mut Findings<'_>, mut bound: IdSet) {
         // at the end.
         let is_mapped = bound.remove(inode.raw())
             && (!is_moving || tables.path_table().path_of(inode).is_some_and(is_current));
+        // An entry below a renamed directory may have yet to get its new path.
         let waits = is_moving
             && FileName::parse(name).is_ok_and(|name| tables.path_table().awaits_move(parent, &name));
         findings.require(is_mapped || waits, || {

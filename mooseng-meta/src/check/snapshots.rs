@@ -1,4 +1,8 @@
 //! Checks the snapshots against their subscribers and their before-images.
+//!
+//! These are the snapshots that are cut for other cells, the *subscribers*. A subscriber's round ships the changes
+//! between its `base`, which it has, and its `open` snapshot. A *before-image* is a row as it was before its first
+//! change after a cut.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +29,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         // The merge of a released snapshot has already removed its images before `merge_from`.
         let is_reachable = all.snapshots.get(&id).is_some_and(|snapshot| *snapshot.merge_from <= *key);
         let is_usable = match Image::decode(value) {
+            // An open snapshot reads the values in its own and all later images, so only earlier ones may lack theirs.
             Ok(Image::KeyOnly) => first_open.is_none_or(|open| id < open),
             Ok(_) => true,
             Err(_) => false,

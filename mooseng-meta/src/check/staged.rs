@@ -1,4 +1,7 @@
 //! Checks staged chunks, and the index of imported chunks.
+//!
+//! A *staged* chunk holds data from another cell that no file has taken yet. The index finds an imported chunk by its
+//! content tag.
 
 use mooseng_types::ChunkId;
 

@@ -1,4 +1,8 @@
 //! Checks the images of snapshots, and the references to shared chunks.
+//!
+//! An *image* is the old value of a row, kept in a snapshot's table. A row's *head* lists the tables that have an image
+//! of it. A *holder* is what refers to a shared chunk: a position in a live file, a snapshot, a pin, a stand-in or a
+//! staged round. It needs a reference to each chunk of its *stack*, which is its chunk and those underneath.
 
 use mooseng_types::{CellId, ChunkId};
 
@@ -40,7 +44,7 @@ pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdS
         let patch = ChunkId::from_raw(tree::number(key));
         let is_patch = state
             .chunk(patch)
-            .is_some_and(|row| row.is_detached() || row.below.is_some() && !row.is_shared());
+            .is_some_and(|row| row.is_detached() || (row.below.is_some() && !row.is_shared()));
         findings.require(is_patch, || format!("{patch} has a successor, but is no file's own patch"));
     });
     check_images(findings);
@@ -73,7 +77,8 @@ fn top_of(tables: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
             Pin::Shared(_) | Pin::Released => None,
         },
         _ => {
-            Some(decode::<Number>(&key, &tables.row::<TreeImage>(&tree::image(table, &key))?.value?).chunk())
+            let image = tables.row::<TreeImage>(&tree::image(table, &key))?;
+            Some(decode::<Number>(&key, &image.value?).chunk())
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Checks that each account's totals and carry equal what its objects and subdirectories add to it.
+//!
+//! An *account* is a user, a group or a directory. Its *carry* is the usage that has yet to reach its totals.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +18,7 @@ use crate::usage::{Backfill, Usage};
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
     let mut balance = Balance::new(findings.state.totals().inodes);
+    // Until the backfill has given all entries their back-references, no object is charged.
     if matches!(state.tables.accounting.backfill, Backfill::Links(_)) {
         return;
     }
@@ -45,7 +48,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
 }
 
-/// Visits the terms that add up to zero for each account, with their signs.
+/// Visits the terms that add up to zero for each account, with their signs. Its totals and its carry count as positive,
+/// and its objects and the totals of its subdirectories as negative.
 fn each_term(state: &MetaState, mut visit: impl FnMut(Account, &Usage, i128)) {
     let tables = &state.tables;
     each(state, b"i", |key, value| {
@@ -87,7 +91,7 @@ fn check_back_references(findings: &mut Findings<'_>) {
 fn check_quotas(findings: &mut Findings<'_>) {
     let state = findings.state;
     for account in state.accounts().quotas_after(None) {
-        let exists = !matches!(account, Account::Directory(directory) if !findings.exists(directory));
+        let exists = if let Account::Directory(directory) = account { findings.exists(directory) } else { true };
         findings.require(exists, || format!("{account} has a quota, but does not exist"));
     }
     each(state, CREDITS, |key, _| {

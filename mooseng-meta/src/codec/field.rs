@@ -90,6 +90,7 @@ impl Reader<'_> {
         FileKind::from_raw(self.u8()?).ok_or(CodecError::Value("kind"))
     }
 
+    /// Reads 0 as `None`, and any other number as the uid plus 1.
     pub(crate) fn user(&mut self) -> Result<Option<u32>, CodecError> {
         self.var()?.checked_sub(1).map(u32::try_from).transpose().map_err(|_| CodecError::Value("user"))
     }
@@ -102,11 +103,11 @@ impl Reader<'_> {
     pub(crate) fn ranges(&mut self) -> Result<ByteRanges, CodecError> {
         let mut ranges = ByteRanges::new();
         let mut end = 0;
-        for at in 0..self.var()? {
+        for position in 0..self.var()? {
             let gap = self.narrow::<u32>()?;
             let length = self.narrow::<u32>()?;
             let start = u64::from(end) + u64::from(gap);
-            if length == 0 || (at > 0 && gap == 0) || start + u64::from(length) > CHUNK_SIZE {
+            if length == 0 || (position > 0 && gap == 0) || start + u64::from(length) > CHUNK_SIZE {
                 return Err(CodecError::Value("range"));
             }
             end = start as u32 + length;

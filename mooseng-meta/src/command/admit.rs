@@ -1,5 +1,8 @@
 //! Checks the commands of a confined session. The matches here and in each family's `admit` are exhaustive, so a new
 //! command needs a decision.
+//!
+//! A session is *confined* if it is limited to an export. Its *actor* is the user whose permissions the masters
+//! enforce. Without squash there is none, and only visibility and the export's read-only mode are checked.
 
 use bytes::Bytes;
 use mooseng_types::lock::LockMode;
@@ -85,7 +88,8 @@ impl View<'_> {
         if directory == InodeId::LOST_AND_FOUND { Ok(()) } else { self.check_entries(directory) }
     }
 
-    /// Checks that an entry may be removed or replaced, if it exists. A directory that changes its parent is written to.
+    /// Checks that an entry may be removed or replaced, if it exists. A directory that moves to another parent must
+    /// itself be writable, as in `rename(2)`.
     pub(super) fn check_removal(
         &self,
         parent: InodeId,
@@ -123,6 +127,7 @@ impl View<'_> {
         self.dropping_set_id(inode).into_iter().chain(has_capabilities.then(removal)).collect()
     }
 
+    /// Returns the command that clears the set-ID bits which the actor may not keep, if the object has any.
     fn dropping_set_id(&self, inode: InodeId) -> Option<Command> {
         let actor = self.confinement.actor()?;
         let row = self.tables.inode(inode)?;

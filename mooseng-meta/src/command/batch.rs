@@ -39,9 +39,9 @@ impl CommandBatch {
 
     /// Creates a batch. Returns `EINVAL` if it is empty, too large, or has a command that cannot be batched.
     pub fn new(changes: Vec<Command>) -> Result<Self, FsError> {
-        let counted = (1..=Self::LEN_MAX).contains(&changes.len());
+        let has_valid_length = (1..=Self::LEN_MAX).contains(&changes.len());
         let batch = Self(changes);
-        if counted && batch.0.iter().all(is_batchable) { Ok(batch) } else { Err(FsError::Invalid) }
+        if has_valid_length && batch.0.iter().all(is_batchable) { Ok(batch) } else { Err(FsError::Invalid) }
     }
 
     /// Returns the changes in order.
@@ -88,8 +88,8 @@ impl CommandBatch {
     }
 
     pub(super) fn lease_changes(&self) -> LeaseChanges {
-        let moves = |change: &Command| change.lease_changes() != LeaseChanges::None;
-        if self.0.iter().any(moves) { LeaseChanges::Any } else { LeaseChanges::None }
+        let changes_leases = |change: &Command| change.lease_changes() != LeaseChanges::None;
+        if self.0.iter().any(changes_leases) { LeaseChanges::Any } else { LeaseChanges::None }
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

@@ -17,6 +17,7 @@ const SET_GID: u16 = 0o2000;
 impl Command {
     /// Executes the command in a cell that has quotas.
     pub(super) fn run_within_quotas(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        // A command can contain others. They inherit the flag, which is restored afterwards.
         let outer = tables.context.is_write_back;
         tables.context.is_write_back |= self.is_write_back();
         if !tables.context.is_write_back {
@@ -116,6 +117,7 @@ fn check_create(tables: &Tables, parent: InodeId, uid: u32, gid: u32) -> Result<
     )
 }
 
+/// Checks an object that has no name and gets one in `parent`. It counts against the quotas only from then on.
 fn check_first_name(tables: &Tables, inode: InodeId, parent: InodeId) -> Result<(), FsError> {
     let Some(row) = tables.inode(inode).filter(|row| row.nlink == 0 && !row.is_prepaid()) else {
         return Ok(());
@@ -130,12 +132,12 @@ fn check_first_name(tables: &Tables, inode: InodeId, parent: InodeId) -> Result<
 /// Refuses a rename or link that would put an object under other directory quotas. Clients have spent the credit of its
 /// present quotas on its dirty data, so it must stay under those.
 fn check_move(tables: &Tables, from: InodeId, to: InodeId) -> Result<(), FsError> {
-    let stays = from == to
+    let is_allowed = from == to
         || tables.context.is_write_back
         || tables.inode(from).is_none()
         || tables.inode(to).is_none()
         || tables.accounts().quotas_around(from) == tables.accounts().quotas_around(to);
-    if stays { Ok(()) } else { Err(FsError::CrossDevice) }
+    if is_allowed { Ok(()) } else { Err(FsError::CrossDevice) }
 }
 
 fn check_attributes(tables: &Tables, inode: InodeId, change: &SetAttr) -> Result<(), FsError> {
@@ -152,11 +154,13 @@ fn check_attributes(tables: &Tables, inode: InodeId, change: &SetAttr) -> Result
         whole,
         tables.context.is_write_back,
     )?;
+    // Without a new size, the length 0 passes as no growth.
     check_length(tables, inode, change.size.unwrap_or(0), false)
 }
 
 fn check_content(tables: &Tables, command: &ContentCommand) -> Result<(), FsError> {
     let inode = command.inode();
+    // No quota refuses a prepaid file.
     if tables.inode(inode).is_some_and(|row| row.is_prepaid()) {
         return Ok(());
     }
@@ -186,6 +190,7 @@ fn check_content(tables: &Tables, command: &ContentCommand) -> Result<(), FsErro
 /// Checks a change that may give a file more data, up to `end`. Only the client knows how much, so this merely stops a
 /// session that has exhausted its overdraft.
 fn check_data(tables: &Tables, inode: InodeId, end: u64) -> Result<(), FsError> {
+    // A write adds data if it extends the file, or if the file has holes, which `allocated` then shows.
     let may_grow = |row: &InodeRow| row.is_file() && end > 0 && (end > row.size || row.allocated.is_some());
     let Some(row) = tables.inode(inode).filter(may_grow) else { return Ok(()) };
     tables.accounts().check_growth(

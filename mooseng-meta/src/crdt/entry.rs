@@ -1,4 +1,8 @@
 //! The state of one path, and its local changes. Each change takes a fresh dot.
+//!
+//! A *dot* is the unique id of one change. Concurrent changes in several members leave a path with several versions.
+//! The one of the highest *rank* has the path's own name, and the others appear as *conflict files*, with a tag in
+//! their names. A *register* is a set of attributes together with the change that set them.
 
 use mooseng_types::{FileKind, TimeNs};
 
@@ -113,7 +117,8 @@ impl Entry {
         self.insert(change, change, FileKind::File, object, attributes);
     }
 
-    /// Records a change of the content of version `on`, which keeps its visible name. Returns `false`, and changes
+    /// Records a change of the content of version `on`, which keeps its visible name. `has_children` tells whether a
+    /// directory exists at this path through its children, and so has the path's own name. Returns `false`, and changes
     /// nothing, if there is no such version or it is a directory.
     pub fn edit(
         &mut self,
@@ -178,6 +183,7 @@ impl Entry {
         // The update applies to all versions of the same origin, unless the writer has seen several and chosen one.
         let is_alone = self.versions.iter().all(|other| other.dot == on || other.origin != version.origin);
         let origin = is_alone.then_some(version.origin);
+        // The new update supersedes those that were made for this version alone, and those for the same origin.
         self.updates.retain(|old| match old.origin {
             None => old.made_on != on,
             Some(_) => old.origin != origin,

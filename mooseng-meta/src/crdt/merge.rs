@@ -1,4 +1,7 @@
 //! Merging entries, and collecting tombstones.
+//!
+//! A *tombstone* is an entry without versions, which records that they were removed. To *collect* it is to delete it. A
+//! member's *known vector* covers the changes that its map reflects, and so stands in for its collected tombstones.
 
 use super::attributes::Update;
 use super::{Dot, Entry, Version, VersionVector};
@@ -18,7 +21,8 @@ impl Entry {
     pub fn merge_round(&mut self, known: &VersionVector, other: &Self, source_known: &VersionVector) {
         let seen_here = |dot| self.seen.covers(dot) || known.covers(dot);
         let seen_there = |dot| other.seen.covers(dot) || source_known.covers(dot);
-        // The source has collected the tombstone, so only its known vector covers the removal's dot.
+        // If the source knows one of our versions only through its known vector, it has collected the path's tombstone.
+        // Only that vector then covers the removal's dot, so it is joined into `seen` below.
         let is_collected = self
             .versions
             .iter()

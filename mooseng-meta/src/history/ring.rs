@@ -27,7 +27,8 @@ pub(crate) struct Ring {
     bytes: usize,
     /// [`BYTES_MAX`], except in tests.
     pub(crate) bytes_max: usize,
-    /// Changes before this offset and up to this time may be missing. `None` if none is.
+    /// Where the complete history begins: changes before this offset and up to this time may be missing. `None` if the
+    /// ring has every change.
     pub(crate) begins: Option<(Offset, TimeNs)>,
 }
 

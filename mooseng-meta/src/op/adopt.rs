@@ -35,6 +35,7 @@ pub(crate) fn adopt(tables: &mut Tables, chunk: ChunkId, found: &Adoption) -> Re
     }
     if found.is_changed {
         note_changed(tables, inode);
+        // The lost history may have written into the holes, so they count as data.
         if let Some(mut row) = tables.chunk(chunk).filter(|row| tables.patch_over(chunk, row).is_none()) {
             allocation::forget_holes(tables, &mut row);
             tables.put_chunk(chunk, &row);
@@ -52,6 +53,8 @@ fn convert(
 ) -> Result<Reply, FsError> {
     let is_encoded = found.layout.code().is_some();
     let has_new_patch = tables.timelines().has_new_patch(chunk, &row);
+    // The layout stays if a mirror's pin depends on it, if the chunk is a shared patch, or if the chunk was decoded but
+    // the patch over it has been written since the restore.
     if tables.cuts().is_layout_pinned(&row)
         || (row.is_shared() && row.below.is_some())
         || (has_new_patch && !is_encoded)
@@ -99,6 +102,7 @@ pub(super) fn note_writer(tables: &mut Tables, session: SessionId) {
     }
 }
 
+/// Records that a lost history may have changed this file.
 pub(super) fn note_changed(tables: &mut Tables, inode: InodeId) {
     tables.rows.put(&key::changed_file(inode), Number(tables.timeline.restore.number).encode().into());
 }

@@ -35,11 +35,11 @@ pub(crate) fn inline_data(tables: &Tables, inode: InodeId, index: ChunkIndex) ->
 
 /// Returns the bytes of data at these distinct indexes of a file of `size` bytes.
 pub(crate) fn measure(tables: &Tables, inode: InodeId, indexes: &[ChunkIndex], size: u64) -> u64 {
-    let at = |index: &ChunkIndex| match tables.chunk_at(inode, *index) {
+    let bytes_at = |index: &ChunkIndex| match tables.chunk_at(inode, *index) {
         Some((_, row)) => bytes(&data_of(tables, &row, size)),
         None => bytes(&inline_data(tables, inode, *index)),
     };
-    indexes.iter().map(at).sum()
+    indexes.iter().map(bytes_at).sum()
 }
 
 /// The update of a file's allocated bytes by a command that changes its content or size.
@@ -74,7 +74,8 @@ impl Recount {
         Some(Self { inode, indexes, elsewhere: file.allocated.unwrap_or(file.size).saturating_sub(here) })
     }
 
-    /// Measures the same chunks again, and updates the file, which has its new size.
+    /// Measures the same chunks again, and updates the file, which has its new size. If `begin` has returned `None`,
+    /// the file counts as fully allocated.
     pub(crate) fn finish(this: Option<Self>, tables: &Tables, file: &mut InodeRow) {
         let total = this.map(|allocation| {
             allocation.elsewhere + measure(tables, allocation.inode, &allocation.indexes, file.size)

@@ -1,4 +1,7 @@
 //! Typed rows as of an open snapshot.
+//!
+//! A snapshot is *open* while a round ships it to a subscriber, which is another cell. The round has the changes since
+//! the subscriber's *base*, or everything if it has none.
 
 use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId};
 
@@ -35,7 +38,7 @@ impl Cuts<'_> {
             return None;
         }
         let row: TrashRow = self.row_as_of(snapshot, &key::trashed(inode))?;
-        // The clock may have been set back since the cut.
+        // The clock may have been set back since the cut, so the cut's time is limited to the latest time.
         let cut = self
             .tables
             .clock
@@ -108,6 +111,7 @@ impl Cuts<'_> {
         let is_changed =
             |base| self.tables.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
         let row: PathRow = self.row_as_of(open, &key).unwrap_or_default();
+        // A round without a base is a full one, and has every file of the map.
         row.held_by(inode)
             .is_some_and(|file| base.is_none_or(|base| file.dot.actor.cell != member && is_changed(base)))
     }
@@ -117,6 +121,7 @@ impl Cuts<'_> {
     pub fn snapshots_shipping(self, inode: InodeId) -> Vec<SnapshotId> {
         let all = self.tables.rows.snapshots();
         let key = key::inode(inode);
+        // An image in a table before `open` means that the inode changed between the base and the open snapshot.
         let differs =
             |base, open| self.tables.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
         let is_exported = |open: SnapshotId| {

@@ -33,21 +33,20 @@ pub(crate) fn set(
     }
     let mut row = tables.need(inode)?;
     row.flags.check_set_attr(change, row.size)?;
-    // These are the chunks that a change of the size affects.
-    let mut cut = Vec::new();
+    let mut affected_chunks = Vec::new();
     if let Some(size) = change.size
         && let Some(end) = resized_at(tables, inode, size)?
     {
-        cut = affected(tables, inode, end, session)?;
+        affected_chunks = affected(tables, inode, end, session)?;
     }
     if *change == SetAttr::default() {
         return Ok(Reply::Attr(row.attr(inode)));
     }
 
     if let Some(size) = change.size {
-        let recount = Recount::begin(tables, (inode, &row), size, cut.iter().map(|(_, chunk)| chunk.index));
+        let recount = Recount::begin(tables, (inode, &row), size, affected_chunks.iter().map(|(_, chunk)| chunk.index));
         if size < row.size {
-            shorten(tables, inode, (row.size, size), cut);
+            shorten(tables, inode, (row.size, size), affected_chunks);
         }
         if size != row.size {
             row.count_change();
@@ -96,15 +95,15 @@ fn affected(
     session: Option<SessionId>,
 ) -> Result<Vec<(ChunkId, ChunkRow)>, FsError> {
     let Some(first) = ChunkIndex::of_offset(end) else { return Ok(Vec::new()) };
-    let mut cut = Vec::new();
+    let mut affected_chunks = Vec::new();
     for (index, chunk) in tables.chunks_from(inode, first, usize::MAX) {
         let row = tables.shared_chunks().chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?;
         if row.held_by_another(session).is_some() {
             return Err(FsError::LeaseHeld);
         }
-        cut.push((chunk, row));
+        affected_chunks.push((chunk, row));
     }
-    Ok(cut)
+    Ok(affected_chunks)
 }
 
 /// Returns the lease that blocks a change of the file's size.
@@ -139,8 +138,10 @@ fn end_lease_of_stack(
     tables.chunk_at(inode, index)
 }
 
-fn shorten(tables: &mut Tables, inode: InodeId, (old_size, size): (u64, u64), cut: Vec<(ChunkId, ChunkRow)>) {
-    for (chunk, row) in cut {
+/// Truncates a file's content: removes the chunks beyond `size`, shortens the one in which it ends, and trims any
+/// inline data.
+fn shorten(tables: &mut Tables, inode: InodeId, (old_size, size): (u64, u64), chunks: Vec<(ChunkId, ChunkRow)>) {
+    for (chunk, row) in chunks {
         if row.index.start() >= size {
             tables.kill_chunk(chunk, row);
         } else if let Some((chunk, mut row)) = end_lease_of_stack(tables, chunk, row, old_size) {
@@ -148,6 +149,7 @@ fn shorten(tables: &mut Tables, inode: InodeId, (old_size, size): (u64, u64), cu
             tables.cuts_mut().record_pins(chunk, &row);
             tables.shared_chunks_mut().shorten_bases(&row, size);
             match row.below.as_ref().map(|below| below.chunk) {
+                // A patch without a commit has no data, so its base takes its place again.
                 Some(base) if row.is_uncommitted() => tables.kill_patch(chunk, row, base),
                 _ => {
                     super::suspension::end(tables, chunk);

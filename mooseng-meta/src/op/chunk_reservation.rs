@@ -22,7 +22,8 @@ use crate::reply::Reply;
 use crate::server::{ServerMode, ServerRow};
 use crate::tables::{ChunkTable, Tables};
 
-/// Reserves `count` ids and returns the first, unless their commits would be refused.
+/// Reserves `count` ids and returns the first. Returns `None` if no id is asked for or left, or if their commits would
+/// be refused.
 pub(crate) fn reserve(
     tables: &mut Tables,
     session: SessionId,
@@ -183,12 +184,14 @@ fn class_hash(tables: &Tables, class: ClassId) -> Option<u64> {
 
 /// Whether a new chunk may have its copies on these servers.
 fn may_store_on(tables: &Tables, servers: &[ServerId]) -> bool {
-    // A group of the setting `cells` has no rows of servers.
+    // A cell that has never inherited rows from the root cell, such as a group of the setting `cells`, has no rows of
+    // servers. It therefore cannot check that they are admitted.
     let knows_servers = tables.cell == CellId::ROOT || tables.home.inherited != RootPosition::default();
     let is_admitted = |server: &ServerId| {
         tables.row::<ServerRow>(&key::server(*server)).is_some_and(|row| row.mode != ServerMode::Draining)
     };
-    // A chunk in one region would prolong a recovery.
+    // While a region is lost, one copy must lie outside it. Otherwise the chunk must survive the loss of any region,
+    // even during a recovery, which a chunk in one region would prolong.
     let keeps_rule = match tables.regions.state.degraded() {
         Some(_) => tables.goals().may_write_to(servers),
         None => tables.goals().survive(servers, 1),

@@ -44,6 +44,7 @@ pub(crate) fn create_predefined_coded(tables: &mut Tables) {
     }
     for (name, goal) in CODED {
         if let (Ok(name), Ok(goal)) = (ClassName::parse(name), goal.parse()) {
+            // If the name is taken or no id is free, the cluster does without this class.
             drop(create(tables, &StorageClass::new(name, goal)));
         }
     }
@@ -127,7 +128,8 @@ pub(crate) fn import(tables: &mut Tables, classes: &[StorageClass], replace: boo
     Ok(Reply::Changed(u32::try_from(changes.len()).unwrap_or(u32::MAX)))
 }
 
-/// Gives the classes that are derived from `base` its new definition.
+/// Gives the classes that are derived from `base` its new definition. A *derived* class differs from its base only in
+/// its trash retention, and its name consists of the base's name and that retention.
 fn update_derived(tables: &mut Tables, known: &[(ClassId, StorageClass)], base: &StorageClass) {
     for (id, class) in known {
         if tables.format_version >= FormatVersion::RESILIENCE
@@ -158,7 +160,8 @@ pub(crate) fn remove(tables: &mut Tables, id: ClassId) -> Result<Reply, FsError>
         return Err(FsError::InUse);
     }
     tables.rows.delete(&key::class(id));
-    // Another cell may have assigned the class meanwhile. A new class with this id would change its objects' goals.
+    // Another cell may have assigned the class meanwhile, and a new class with this id would change the goals of those
+    // objects. So the floor for new ids rises above it.
     if !tables.cell_map.is_empty() && new_ids(tables).next().is_some_and(|floor| floor <= id) {
         tables.rows.put(&key::CLASS_FLOOR, Number(u64::from(id.raw()) + 1).encode().into());
     }

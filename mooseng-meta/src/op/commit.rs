@@ -44,6 +44,7 @@ fn drop_covered(tables: &mut Tables, chunk: ChunkId, patch: &mut ChunkRow) {
     let length = patch.valid_length;
     let at = patch.position();
     let is_covered = |below: &mut PatchBase| below.patched.gaps(&(0..length)).next().is_none();
+    // A patch that covers every byte loses its base here, and becomes an ordinary chunk.
     if let Some(below) = patch.below.take_if(is_covered) {
         tables.shared_chunks_mut().kill_base(below.chunk, at);
         tables.shared_chunks_mut().drop_successor(chunk);
@@ -129,6 +130,6 @@ fn holds_lease(tables: &Tables, session: SessionId, inode: InodeId, committed: &
         && row.index == committed.index
         && row.lease == Some(session)
         && row.granted == committed.version;
-    // Committed shards are immutable, so their lease must end.
+    // Committed shards are immutable, so the commit of an erasure-coded chunk must also release its lease.
     is_same_lease && (committed.release || row.layout.code().is_none())
 }

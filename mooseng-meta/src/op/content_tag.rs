@@ -26,6 +26,7 @@ impl ContentTag {
     }
 }
 
+/// Returns the stored tag if it was recorded for this `change`, and otherwise the chunk's own tag.
 fn tag(chunk: ChunkId, change: u64, stored: Option<TagRow>) -> ContentTag {
     stored
         .filter(|stored| stored.valid_at == change)
@@ -77,8 +78,9 @@ impl Cuts<'_> {
         self.tables.row(key::RECOVERIES).map_or(0, |Number(count)| count)
     }
 
-    /// Returns the `change` of a chunk's own tag. Reconciliation may change the bytes that readers get, but ends under
-    /// the version that it began with. The settled bit makes the tag differ nevertheless.
+    /// Returns the `change` of a chunk's own tag. A chunk is *settled* if its last version is committed and its copies
+    /// do not differ. Reconciliation may change the bytes that readers get, but ends under the version that it began
+    /// with. The settled bit makes the tag differ nevertheless.
     fn content_version(self, row: &ChunkRow) -> u64 {
         let is_settled = row.committed == row.granted && !row.differs;
         (self.recoveries() << RECOVERIES_SHIFT) | (u64::from(row.granted.raw()) << 1) | u64::from(is_settled)

@@ -1,4 +1,7 @@
 //! Grants credit under quotas, and debits what sessions add.
+//!
+//! *Credit* is a share of a quota's room that is promised to one session, which spends it without asking. What a
+//! session's write-back adds beyond its credit and the limit is its *overdraft*.
 
 use mooseng_types::quota::{Account, Amount, ByteCount};
 use mooseng_types::{FsError, SessionId, TimeNs};
@@ -32,7 +35,7 @@ impl Accounts<'_> {
         let Some(status) = self.quota(account, now) else {
             return (Amount::UNLIMITED, Amount::UNLIMITED);
         };
-        // Any carry may be on its way to this directory.
+        // Any carry may be on its way to this directory, so all count as promised. Other accounts read none.
         let carries = self.carries(if matches!(account, Account::Directory(_)) { CARRIES_MAX } else { 0 });
         let promised = self
             .credit_holders(account)
@@ -54,9 +57,10 @@ impl Accounts<'_> {
         if !need.fits(free - nameless) {
             return Err(if need.fits(room - nameless) { Shortage::Held } else { Shortage::Exceeded });
         }
-        // The shares shrink near the limit, and leave enough for further sessions.
-        let shares = 8 + 4 * self.credit_holders(account).count() as u64;
-        let share = (free - nameless - need).zip(SURPLUS_MAX, |spare, most| most.min(spare / shares));
+        // The spare room is divided into more shares than there are holders. So a share shrinks near the limit, and
+        // enough is left for further sessions.
+        let share_count = 8 + 4 * self.credit_holders(account).count() as u64;
+        let share = (free - nameless - need).zip(SURPLUS_MAX, |spare, most| most.min(spare / share_count));
         let held = self.tables.quotas.credit(account, session).left;
         // A resource that has run out gets a whole share. The other is only topped up to one.
         let surplus =
@@ -66,7 +70,8 @@ impl Accounts<'_> {
         Ok(need + Amount { inodes, bytes })
     }
 
-    /// Checks that the requesting session may add to these accounts.
+    /// Checks that the requesting session may add to these accounts. Each must cover the need from the session's credit
+    /// and its unpromised room. Write-back also passes while the session's overdraft is within its limit.
     pub(crate) fn check_growth(
         self,
         accounts: &[Account],

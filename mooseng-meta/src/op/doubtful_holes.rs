@@ -34,7 +34,8 @@ impl ChunkTable<'_> {
     }
 }
 
-/// Must be called when a lease ends or is suspended without a commit. The caller stores the row.
+/// Must be called when a lease ends or is suspended without a commit. A format version with holes in doubt derives them
+/// from the row, and needs nothing here. An earlier one counts the holes as data. The caller stores the row.
 pub(crate) fn begin(tables: &mut Tables, row: &mut ChunkRow) {
     if !tables.chunk_table().keeps_doubtful_holes() {
         allocation::forget_holes(tables, row);
@@ -108,6 +109,7 @@ fn filled_holes(view: &ChunkRow, zeros: &ByteRanges) -> ByteRanges {
     filled = filled.into_iter().map(blocks_touching).collect();
     match &view.below {
         Some(below) => {
+            // Readers take only the patched blocks from a patch.
             let visible: ByteRanges = below.patched.iter().cloned().map(blocks_touching).collect();
             &filled & &visible
         }

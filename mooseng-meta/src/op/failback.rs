@@ -2,6 +2,8 @@
 //!
 //! The walk visits every name, because a file does not know its own. Each file gets a new inode, since the successor's
 //! version of it will take the old one. Its chunks are not copied.
+//!
+//! The *common cut* is the last snapshot that the mirrors are known to have. The *successor* is the new primary.
 
 use bytes::Bytes;
 use mooseng_types::{AclKind, ChunkIndex, FileName, FsError, InodeFlags, InodeId, TimeNs};
@@ -36,7 +38,8 @@ fn common_cut(tables: &Tables) -> Option<SnapshotId> {
     let all = tables.rows.snapshots();
     // The changes are known only if the new primary has acknowledged a cut.
     all.subscriber(tables.role.role.primary)?.acknowledged?;
-    let oldest = all.subscribers.values().filter_map(|subscriber| Some(subscriber.acknowledged?.0)).min()?;
+    let acknowledged = all.subscribers.values().filter_map(|subscriber| subscriber.acknowledged);
+    let oldest = acknowledged.map(|(snapshot, _)| snapshot).min()?;
     all.is_kept(oldest).then_some(oldest)
 }
 
@@ -62,9 +65,9 @@ fn visit_next(
 ) -> Result<usize, FsError> {
     let depth = walk.path.len();
     // An empty path means that the walk is over. The full cost ends the step.
-    let Some(at) = walk.path.last() else { return Ok(STEP_MAX) };
+    let Some(current) = walk.path.last() else { return Ok(STEP_MAX) };
     let found =
-        tables.rows.collect(&key::dentries(at.inode), &at.next, 1, links::parse_entry).pop().flatten();
+        tables.rows.collect(&key::dentries(current.inode), &current.next, 1, links::parse_entry).pop().flatten();
     let Some((parent, name, dentry)) = found else {
         walk.path.pop();
         return Ok(1);
@@ -76,10 +79,11 @@ fn visit_next(
     let image = |key: &[u8]| {
         since.map_or(Some(Image::Absent), |snapshot| Some(tables.rows.first_image(snapshot, key)?.1))
     };
-    let object = image(&key::inode(inode));
-    let entry = image(&key::dentry(parent, &name));
-    if !row.is_dir() && (object.is_some() || entry.is_some()) {
+    let inode_image = image(&key::inode(inode));
+    let entry_image = image(&key::dentry(parent, &name));
+    if !row.is_dir() && (inode_image.is_some() || entry_image.is_some()) {
         let directory = copy_path(tables, stamp, &mut walk.path)?;
+        // All names of a file with hard links get the copy that was made for the first, unless a user has removed it.
         let copy = match tables.row(&key::failback_copy(inode)).map(|Number(id)| InodeId::from_raw(id)) {
             Some(copy) if tables.inode(copy).is_some_and(|row| row.nlink > 0) => copy,
             _ => {
@@ -97,7 +101,8 @@ fn visit_next(
     walk.path[depth - 1].next = [&key::dentry(parent, &name)[..], &[0]].concat();
     if row.is_dir() && !local::is_local(tables, inode) {
         walk.path.push(WalkedDirectory { inode, name, copy: None, next: Vec::new() });
-        if matches!(object, Some(Image::Absent)) {
+        // A directory that was created since the cut is kept even if it is empty.
+        if matches!(inode_image, Some(Image::Absent)) {
             copy_path(tables, stamp, &mut walk.path)?;
         }
     }
@@ -202,7 +207,8 @@ fn end_leases(tables: &mut Tables, inode: InodeId, size: u64) {
     }
 }
 
-/// Removes an original's name, and with the last one the object, even if it is open: it no longer has its content.
+/// Removes an original's name. While it has others, a row records its `copy` for them. With the last name the object
+/// goes, even if it is open: it no longer has its content.
 fn remove_name(tables: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId, copy: InodeId) {
     links::unlink(tables, parent, name, inode);
     if !links::is_unnamed(tables, inode) {

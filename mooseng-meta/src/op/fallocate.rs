@@ -72,7 +72,11 @@ impl Fallocate {
         let inode = self.inode;
         let range = self.range()?;
         let mut file = tables.need_file(inode)?;
-        if self.punch { file.flags.check_unrestricted() } else { file.flags.check_mutable() }?;
+        if self.punch {
+            file.flags.check_unrestricted()?;
+        } else {
+            file.flags.check_mutable()?;
+        }
         if self.lease_conflict(tables).is_some() {
             return Err(FsError::LeaseHeld);
         }
@@ -80,6 +84,7 @@ impl Fallocate {
         let size = if self.keep_size { file.size } else { file.size.max(range.end) };
         let mut dropped = self.punched_chunks(tables, &range);
         dropped.retain(|(_, row)| is_covered(tables, row, &range, file.size));
+        // Index 0 is always measured, because it stands for the inline data too.
         let indexes = dropped.iter().map(|(_, row)| row.index).chain([ChunkIndex::from_raw(0)]);
         let recount = Recount::begin(tables, (inode, &file), size, indexes);
         for (chunk, row) in dropped {

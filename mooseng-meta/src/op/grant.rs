@@ -87,6 +87,7 @@ pub(crate) fn grant(
     if row.layout.code().is_none() {
         return grant_copies(tables, session, place, chunk, row, servers, attr);
     }
+    // The chunk is erasure-coded. An idle one gets a patch; otherwise only the session that is creating it may go on.
     if row.lease.is_none() && tables.format_version >= FormatVersion::PATCHES {
         patch(tables, session, place, chunk, row, servers, attr)
     } else {
@@ -176,8 +177,9 @@ pub(crate) fn grant_shards(
         place.index.raw() == 0 && tables.inline(place.inode).is_some_and(|content| !content.is_empty());
     // A writer may commit without some of its shards, and the rest could depend on one region.
     let has_regions = tables.regions.protection().is_some();
+    // In these three cases the session gets an ordinary grant instead, on m + 1 of the servers. That many copies
+    // tolerate as many failures as the shards would.
     if has_inline_data || has_regions || tables.chunk_at(place.inode, place.index).is_some() {
-        // Using m + 1 copies tolerates the same number of failures.
         let copies = &stripe.servers()[..usize::from(stripe.m()) + 1];
         let servers =
             Servers { candidates: copies, failed: &[], up: &[], nothing_written: false, renew: false };
@@ -320,12 +322,13 @@ fn place_after_failure(
     let remaining = without(current, servers.failed);
     let chosen = without(servers.candidates, servers.failed);
     let is_up = |server: &ServerId| servers.up.contains(server);
-    // A chunk with no commit and no acknowledged write holds no data, and a replacement can have all its copies. A
-    // chunk with no copy left can only be abandoned.
+    // A replacement is better if it has more copies, or if only it survives the loss of a region.
     let is_better = || {
         chosen.len() > remaining.len()
             || (tables.goals().survive(&chosen, 1) && !tables.goals().survive(&remaining, 1))
     };
+    // Only a chunk without a commit can be replaced: either it has no copy left and so can only be abandoned, or no
+    // write was acknowledged and so it holds no data.
     let is_replaceable = row.is_uncommitted()
         && if remaining.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
     if is_replaceable && is_better() && tables.goals().may_write_to(&chosen) {

@@ -33,6 +33,8 @@ pub(crate) fn end(tables: &mut Tables, session: SessionId) {
 pub(crate) fn revoke(tables: &mut Tables, inode: InodeId, index: ChunkIndex) -> Reply {
     let Some((chunk, mut row)) = tables.chunk_at(inode, index) else { return Reply::Done };
     if row.lease.is_some_and(|holder| tables.lapsed.contains_key(&holder)) {
+        // A holder that also has a lock on the file may still try to write under this version. The record makes the
+        // leader wait for the chunk before it grants the next lock.
         if !row.is_uncommitted() && row.lease.is_some_and(|holder| tables.locks.holds(holder, inode)) {
             lock::note_unfenced(tables, inode, chunk, row.granted);
         }
@@ -44,7 +46,8 @@ pub(crate) fn revoke(tables: &mut Tables, inode: InodeId, index: ChunkIndex) -> 
 }
 
 impl SessionTable<'_> {
-    /// Returns the chunks whose write leases hold up cuts and merges.
+    /// Returns the chunks whose write leases hold up cuts and merges. Those of lapsed sessions do not, once the format
+    /// version lets a cut suspend them.
     pub(crate) fn active_leases(self) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
         let can_suspend = self.tables.format_version >= FormatVersion::RESILIENCE;
         self.leased_chunks(move |holder| !(can_suspend && self.tables.lapsed.contains_key(&holder)))

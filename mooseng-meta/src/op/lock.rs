@@ -1,6 +1,10 @@
 //! File locks, their delegation to a client, and their revocation.
 //!
 //! The leader orders the waiters. These functions only ensure that no two conflicting locks are held.
+//!
+//! A revocation *fences* a session: its requests count as made without knowledge of the revocation until the client has
+//! acknowledged it. A chunk is *unfenced* while a holder that has lost its write lease may still write to it under the
+//! old version.
 
 use bytes::Bytes;
 use mooseng_types::lock::{FILE_LOCKS_MAX, LOCKS_MAX, Lock, LockTable};
@@ -38,7 +42,9 @@ fn change(tables: &mut Tables, inode: InodeId, session: SessionId, with: impl Fn
 fn remove(tables: &mut Tables, inode: InodeId, session: SessionId) {
     change(tables, inode, session, |file| {
         file.table.remove_session(session);
-        file.delegate.take_if(|delegate| *delegate == session);
+        if file.delegate == Some(session) {
+            file.delegate = None;
+        }
     });
 }
 
@@ -102,7 +108,8 @@ pub(crate) fn take_back(tables: &mut Tables, session: SessionId, files: &[(Inode
 
 /// Revokes what a session holds on a file, and fences the session. Without `force`, one that is not lapsed keeps it.
 pub(crate) fn revoke(tables: &mut Tables, inode: InodeId, session: SessionId, force: bool) -> Reply {
-    if !tables.locks.holds(session, inode) || !(force || tables.lapsed.contains_key(&session)) {
+    let may_revoke = force || tables.lapsed.contains_key(&session);
+    if !may_revoke || !tables.locks.holds(session, inode) {
         return Reply::Changed(0);
     }
     end_write_leases(tables, session, Some(inode));
@@ -141,7 +148,7 @@ pub(crate) fn note_unfenced(tables: &mut Tables, inode: InodeId, chunk: ChunkId,
     tables.rows.put(&key::lock_unfenced(inode, chunk), Number(version.raw().into()).encode().into());
 }
 
-/// Drops those records. The leader has waited for the chunks before it proposed the next lock.
+/// Drops the records of a file's unfenced chunks. The leader has waited for them before it proposed the next lock.
 fn forget_unfenced(tables: &mut Tables, inode: InodeId) {
     let Some(file) = tables.locks.files.get_mut(&inode) else { return };
     for chunk in std::mem::take(&mut file.unfenced).into_keys() {

@@ -1,6 +1,7 @@
 //! The `lost+found` directory in a cell's root, where clients keep objects whose delegated create or rename was rejected.
 //!
-//! For a confined session the alias stands for its export's subdirectory, the only part that it can see.
+//! Clients name it by an *alias*, the fixed number `InodeId::LOST_AND_FOUND`. For a confined session the alias stands
+//! for its export's subdirectory, the only part that it can see.
 
 use mooseng_types::{ExportId, FileName, FormatVersion, FsError, InodeId};
 

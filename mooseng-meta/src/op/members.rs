@@ -1,4 +1,7 @@
 //! Changes to the members of a shared directory, in a member's own log.
+//!
+//! A removal takes three steps. The member asks its mounts to flush, is *frozen* so that it accepts no writes, and then
+//! answers the attempt: it is *sealed* for its removal, or stays.
 
 use mooseng_types::{CellId, FsError};
 
@@ -72,6 +75,7 @@ pub(crate) fn answer(tables: &mut Tables, attempt: u64) -> Result<(), FsError> {
     Ok(())
 }
 
+/// Lets a member that is not sealed accept writes again.
 pub(crate) fn stay(tables: &mut Tables) -> Result<(), FsError> {
     require(tables.members.is_some() && !tables.cell_state.is_sealed)?;
     let role = RoleState { stage: RoleStage::Steady, ..tables.role };

@@ -88,7 +88,8 @@ impl Cuts<'_> {
         let is_shipped = if self.tables.is_shared() {
             rounds.any(|(member, _)| self.ships_to_member(*member, row.inode))
         } else {
-            // A full round has no base, which compares as older than any birth.
+            // A round ships the chunk if it has changed since the round's base. Its birth is the newest snapshot at its
+            // last change. A full round has no base, and `None` compares as older than any birth.
             rounds.any(|(_, round)| round.base <= birth) && self.inode_as_of(snapshot, row.inode).is_some()
         };
         if is_shipped { self.unchanged_extent(snapshot, chunk, &row) } else { None }
@@ -151,8 +152,8 @@ impl Cuts<'_> {
     #[doc(hidden)]
     pub fn awaits_clone(self, at: ExtentId, has_servers: bool) -> bool {
         let is_idle = || self.tables.chunk_at(at.0, at.1).is_some_and(|(_, row)| row.lease.is_none());
-        self.extent_to_clone(at).is_some()
-            && !(self.tables.shared_chunks().shares_chunks() && has_servers && is_idle())
+        let can_patch = || self.tables.shared_chunks().shares_chunks() && has_servers && is_idle();
+        self.extent_to_clone(at).is_some() && !can_patch()
     }
 
     /// Returns the bytes that only a snapshot keeps in existence, not counting redundancy.
@@ -185,6 +186,7 @@ impl CutsMut<'_> {
         let Some((_, longest)) = pins.iter().max_by_key(|(_, pin)| pin.valid_length) else { return false };
         let Some((chunk, mut row)) = self.tables.cuts().committed(placed, placed_row) else { return false };
         if chunk != placed {
+            // The placed chunk is a patch without a commit. It is dropped, and the pins get its base.
             self.tables.kill_row(placed, placed_row.clone());
         }
         // The lease ends here, and its holder may have written to only some of the copies.
@@ -320,7 +322,8 @@ pub(crate) fn begin_clone(
     Ok(Reply::Done)
 }
 
-/// Ends a clone. If `server` has completed it, the pins move to it, and the file's chunk may be written.
+/// Ends a clone. If `server` has completed it, the pins move to it, and the file's chunk may be written. The clone is
+/// deleted instead if there is no such server, the source has changed, or no pin needs it.
 pub(crate) fn end_clone(
     tables: &mut Tables,
     at: ExtentId,

@@ -70,7 +70,8 @@ pub(crate) fn linked(
     if before.is_dir() || before.nlink == 0 {
         return end_deletion(tables, inode);
     }
-    // The inode is about to lose the record of its only directory.
+    // An inode with several names records parent 0, so this one is about to lose the record of its only directory.
+    // `first` is that directory, unless the record is already gone.
     let first = Some(before.parent).filter(|parent| parent.raw() != 0);
     if needs_links(tables, inode, directory)
         || first.is_some_and(|first| !exports_around(tables, first).is_empty())
@@ -97,6 +98,8 @@ pub(crate) fn moved(
     }
 }
 
+/// Whether a name needs a back-reference. From format version 20 it always does. Before, it does if the request comes
+/// from a confined session, the object has back-references already, or the directory lies in an export that is in use.
 fn needs_links(tables: &Tables, inode: InodeId, directory: InodeId) -> bool {
     tables.format_version >= FormatVersion::RESILIENCE
         || tables.context.confined.is_some()

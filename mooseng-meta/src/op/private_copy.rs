@@ -1,4 +1,6 @@
 //! Replaces the newest patches of a full stack, or all of it, by a private copy (docs/design/patches.md).
+//!
+//! A *stack* is a chunk with the patches over it. It is *full* if it must be merged before it can get another patch.
 
 use mooseng_types::{ChunkId, FsError, PATCH_RANGES_MAX, ServerId};
 
@@ -40,6 +42,8 @@ impl SharedChunks<'_> {
             let stack = self.stack_of(row);
             return !stack.prefers(&stack.merge());
         }
+        // Below format version 21, the copy is whole if the patch has over half of the bytes or of the permitted
+        // ranges, or may still be written in place.
         row.own_bytes() * 2 > u64::from(row.valid_length)
             || row.below.as_ref().is_some_and(|below| below.patched.len() * 2 > PATCH_RANGES_MAX)
             || !self.is_immutable(patch, row)
@@ -71,13 +75,13 @@ pub(crate) fn begin(tables: &mut Tables, at: ExtentId, servers: &[ServerId]) -> 
     // A patch over a file's own shards is merged by decoding them.
     let has_shared_base =
         row.below.as_ref().is_some_and(|below| tables.shared_chunks().is_shared_chunk(below.chunk));
-    let merges = tables.shared_chunks().merges_all(source, &row)
+    let is_whole_chunk = tables.shared_chunks().merges_all(source, &row)
         || !(has_shared_base || tables.shared_chunks().is_immutable(source, &row));
-    // A copy that does not merge everything is itself a patch, and so needs a successor.
-    if !merges {
+    // Any other copy is itself a patch, and so needs a successor: the reserved id into which it may later be merged.
+    if !is_whole_chunk {
         tables.shared_chunks_mut().reserve_successor(chunk);
     }
-    let copy = PendingCopy { chunk, source: (source, row.granted, row.valid_length), merges };
+    let copy = PendingCopy { chunk, source: (source, row.granted, row.valid_length), merges: is_whole_chunk };
     tables.rows.put(&key::of_extent(key::COPIES, at), copy.to_row());
     Ok(Reply::Done)
 }

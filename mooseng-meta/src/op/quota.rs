@@ -23,6 +23,7 @@ impl<'a> Accounts<'a> {
     #[doc(hidden)]
     pub fn quotas_around(self, inode: InodeId) -> Vec<Account> {
         let row = self.tables.quotas.has_directories().then(|| self.tables.inode(inode)).flatten();
+        // An object without a name stays under the quotas of the directory that it records.
         let first = row.map(|row| if row.nlink == 0 { row.parent } else { inode });
         let accounts = first.into_iter().flat_map(|first| self.ancestors(first)).map(Account::Directory);
         accounts.filter(|account| self.tables.quotas.limits.contains_key(account)).collect()
@@ -36,16 +37,17 @@ impl<'a> Accounts<'a> {
         let alarm: Option<Alarm> = self.tables.row(&key::of(key::ALARMS, account));
         let left =
             |since: Option<TimeNs>| Some(u64::from(quota.grace_s).saturating_sub(now.seconds_since(since?)));
-        let [inodes, bytes] = alarm.unwrap_or_default().over_since.map(left);
+        // These are the seconds of grace that are left, or `None` while the soft limit is not exceeded.
+        let [inodes_grace, bytes_grace] = alarm.unwrap_or_default().over_since.map(left);
         // A soft limit is enforced only once its grace period has run out.
         let in_force = |left, soft| if left == Some(0) || quota.grace_s == 0 { soft } else { UNLIMITED };
         let soft =
-            Amount { inodes: in_force(inodes, quota.soft.inodes), bytes: in_force(bytes, quota.soft.bytes) };
+            Amount { inodes: in_force(inodes_grace, quota.soft.inodes), bytes: in_force(bytes_grace, quota.soft.bytes) };
         Some(QuotaStatus {
             quota,
             used: self.account_usage(account).amount(quota.counts),
             limit: quota.hard.zip(soft, u64::min),
-            grace_left_s: inodes.into_iter().chain(bytes).min(),
+            grace_left_s: inodes_grace.into_iter().chain(bytes_grace).min(),
             is_near: alarm.is_some(),
         })
     }
@@ -106,7 +108,8 @@ pub(super) fn install(tables: &mut Tables, holder: InodeId, shipped: &BTreeMap<B
     }
 }
 
-/// Must follow every change of an account's quota or totals.
+/// Must follow every change of an account's quota or totals. An account has an *alarm* row while it is near a limit.
+/// The row records since when each soft limit has been exceeded, which starts the grace period.
 pub(super) fn update_alarm(tables: &mut Tables, account: Account) {
     let key = key::of(key::ALARMS, account);
     let used = tables.accounts().account_usage(account).amount(tables.quotas.counts(account));

@@ -43,10 +43,8 @@ fn scan_neighbours(tables: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec
         let from = key::file_chunks(group[0]);
         let limit = group.len() * SCANNED_PER_ORPHAN;
         let read = |key: &[u8], value: &[u8]| {
-            (
-                InodeId::from_raw(key::number_at(key, 1)),
-                (key::pin::extent(key).1, decode::<Number>(key, value).chunk()),
-            )
+            let (_, index) = key::pin::extent(key);
+            (InodeId::from_raw(key::number_at(key, 1)), (index, decode::<Number>(key, value).chunk()))
         };
         let rows = tables.rows.collect(&from[..from.len() - 1], &from, limit, read);
         // A scan that has reached its limit may lack chunks of its last file, and of all later ones.
@@ -77,6 +75,7 @@ fn reap(tables: &mut Tables, inode: InodeId, chunks: Option<Vec<(ChunkIndex, Chu
             }
         }
         if chunks.len() > CHUNKS_MAX {
+            // The object stays an orphan, and a later command removes its other chunks.
             return;
         }
         if tables.rows.contains(&key::inline(inode)) {

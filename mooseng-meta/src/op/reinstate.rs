@@ -1,4 +1,7 @@
 //! Reinstates the security policy and the exports of a lost history.
+//!
+//! A *lost history* is what the masters had applied after the state to which they were restored. The policy is
+//! *amended* if an administrator has changed it since the restore.
 
 use std::sync::Arc;
 
@@ -57,6 +60,7 @@ fn tighten(policy: &mut Security, own: Security, common: u64) {
     policy.authorities.retain(|authority| authority.since > common || has(&own.authorities, authority));
     for added in own.authorities.into_iter().rev().filter(|authority| authority.since > common) {
         if !has(&policy.authorities, &added) {
+            // As in `add_authority`, it becomes the issuing authority, and the others lose their keys.
             policy.number += 1;
             for old in &mut policy.authorities {
                 old.sealed_key = Bytes::new();
@@ -64,13 +68,15 @@ fn tighten(policy: &mut Security, own: Security, common: u64) {
             policy.authorities.insert(0, Authority { since: policy.number, ..added });
         }
     }
-    // Either side may have issued certificates to the nodes that the other had revoked.
+    // Either side may have issued certificates to the nodes that the other had revoked. So all revocations date from
+    // the present policy, and outlast the authorities that exist now.
     for since in policy.revoked_nodes.values_mut() {
         *since = policy.number;
     }
 }
 
-/// `next` is the first id that the lost history has not issued.
+/// Removes the exports that the lost history had removed, and takes over its others. `next` is the first id that it has
+/// not issued.
 fn reinstate_exports(tables: &mut Tables, lost: &[Export], next: u64, is_amended: bool) {
     let removed = tables
         .exports
@@ -103,7 +109,8 @@ fn reinstate_exports(tables: &mut Tables, lost: &[Export], next: u64, is_amended
 fn stricter(own: &Export, lost: &Export) -> Export {
     let rank = |export: &&Export| (export.squash == Squash::All, export.squash == Squash::Root);
     let &Export { squash, anon_uid, anon_gid, .. } = std::cmp::max_by_key(lost, own, rank);
-    // An empty list allows any address, so lists with nothing in common leave the one that was changed more often.
+    // The result allows the networks that both allow. An empty list would allow any address, so if none is left, it
+    // takes the list of the export that was changed more often, or that of `lost` if `own` has none.
     let mut networks = own.networks.clone();
     networks.retain(|network| lost.networks.is_empty() || lost.networks.contains(network));
     if networks.is_empty() {

@@ -46,15 +46,16 @@ pub(crate) fn remove(tables: &mut Tables, chunk: ChunkId, server: ServerId) -> R
     Ok(Reply::Done)
 }
 
-/// Issues a version that no session holds. Each server that adopts it fences off earlier writers.
+/// Begins a *reconciliation*, which makes a chunk's copies identical again. It issues a version that no session holds.
+/// Each server that adopts that version fences off earlier writers.
 pub(crate) fn begin_reconcile(
     tables: &mut Tables,
     chunk: ChunkId,
     granted: ChunkVersion,
 ) -> Result<Reply, FsError> {
     let mut row = tables.chunk(chunk).ok_or(FsError::Stale)?;
-    let is_patched_now = tables.patch_over(chunk, &row).is_some_and(|(_, patch)| !patch.is_quiet());
-    if row.lease.is_some() || row.granted != granted || row.is_uncommitted() || is_patched_now {
+    let has_busy_patch = tables.patch_over(chunk, &row).is_some_and(|(_, patch)| !patch.is_quiet());
+    if row.lease.is_some() || row.granted != granted || row.is_uncommitted() || has_busy_patch {
         return Err(FsError::Stale);
     }
     if granted.raw() == u32::MAX {
@@ -103,7 +104,7 @@ pub(crate) fn end_reconcile(
     }
     row.committed = version;
     row.differs = false;
-    // The chosen copy may be an older one that missed a punch.
+    // The chosen copy may be an older one that missed a punch, and so has data where the row has holes.
     if tables.chunk_table().keeps_doubtful_holes() {
         tables.put_chunk(chunk, &row);
         doubtful_holes::resolve(tables, chunk, zeros);
@@ -148,8 +149,9 @@ pub(crate) fn reshape(
     let was_quiescent = row.layout.code().is_some() || row.committed.next() == row.granted;
     let is_untouched = row.lease.is_none() && !row.differs && was_quiescent && row.committed < version;
     let patch = tables.patch_over(chunk, &row);
-    let is_quiet = row.below.is_none() && patch.as_ref().is_none_or(|(_, patch)| patch.is_quiet());
-    if !is_untouched || !is_quiet || row.granted != version || row.is_uncommitted() {
+    // The chunk must not be a patch itself, and no writer may be changing the patch over it.
+    let is_stack_quiet = row.below.is_none() && patch.as_ref().is_none_or(|(_, patch)| patch.is_quiet());
+    if !is_untouched || !is_stack_quiet || row.granted != version || row.is_uncommitted() {
         return Err(FsError::Stale);
     }
     if tables.cuts().is_layout_pinned(&row) {

@@ -1,4 +1,9 @@
 //! The steps of a promotion in a cell's own log.
+//!
+//! A *role* names the primary and its generation. In a planned promotion, the primary goes from `Steady` through
+//! `Flushing` and `Frozen` to the handover, and its successor passes through `TakingOver`. A primary that is deposed by
+//! force goes through `Yielding`, in which its mounts flush, and `Preserving`, in which its failback keeps the changed
+//! files.
 
 use mooseng_types::{CellId, FsError, TimeNs};
 
@@ -42,7 +47,8 @@ pub(crate) fn follow(tables: &mut Tables, role: Role) -> Result<(), FsError> {
             });
         }
         RoleStage::Frozen => begin_failback(tables, new),
-        // It has accepted no write, but may hold files that no other cell answers for.
+        // A cell that is taking over has accepted no write. But after a handover, or once the takeover has begun, it
+        // may hold files that no other cell answers for.
         RoleStage::TakingOver if old.is_planned || has_begun => begin_failback(tables, new),
         RoleStage::TakingOver => tables.cells_mut().put_role(RoleState { stage: RoleStage::Steady, ..new }),
         RoleStage::Preserving => begin_failback(tables, new),

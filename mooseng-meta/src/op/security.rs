@@ -78,6 +78,8 @@ pub(crate) fn retire_authorities(tables: &mut Tables, keep: u64) -> Result<(), F
         return Ok(());
     }
     tables.security.authorities.truncate(1);
+    // A node that could still enrol with a shared key would get a new certificate, so its revocation stays. A node
+    // without a record may have any key that is not revoked.
     let can_enrol = |node: &NodeId| match tables.nodes.get(node) {
         Some(row) => tables.security.can_enrol(row),
         None => tables.security.revoked_keys.len() < SharedKey::ALL.len(),
@@ -105,6 +107,7 @@ pub(crate) fn record_nodes(
     let added = nodes.iter().filter(|node| !tables.nodes.contains_key(&node.node)).count();
     let excess = (tables.nodes.len() + added).saturating_sub(NODES_MAX);
     if excess > 0 {
+        // The record of a revoked node stays, and so does one that this command renews.
         let is_dispensable = |certificate: &&NodeCertificate| {
             (certificate.expires < stamp
                 || (certificate.role == NodeRole::Client && certificate.enrolled_with.is_some()))
@@ -122,7 +125,8 @@ pub(crate) fn record_nodes(
         }
     }
     for new in nodes {
-        // Times cannot order the certificates of two authorities. The leader has done that by the authorities' age.
+        // Times cannot order the certificates of two authorities. The leader has done that by the authorities' age, so
+        // a certificate from another authority always replaces the known one.
         if tables
             .nodes
             .get(&new.node)

@@ -33,7 +33,8 @@ impl SharedChunksMut<'_> {
 
 impl ShareChunks {
     pub(crate) fn end(&self) -> u64 {
-        self.to.1.start().saturating_add(self.length)
+        let (_, first) = self.to;
+        first.start().saturating_add(self.length)
     }
 
     fn indexes(&self, first: ChunkIndex) -> impl Iterator<Item = ChunkIndex> {
@@ -44,6 +45,8 @@ impl ShareChunks {
     /// Whether the chunks can be shared. If not, the client copies the bytes itself, as it does if a writer has one of
     /// the chunks or the classes differ.
     fn is_possible(&self, tables: &Tables, source: &InodeRow, target: &InodeRow) -> bool {
+        let (source_inode, source_first) = self.from;
+        let (target_inode, _) = self.to;
         let is_leased = |inode: InodeId, index: ChunkIndex| {
             tables.chunk_at(inode, index).is_some_and(|(_, row)| row.lease.is_some())
         };
@@ -54,7 +57,7 @@ impl ShareChunks {
         };
         // Until a restore is confirmed, a returning server may show that a lost history has changed or merged a chunk.
         let may_be_sought = |index| {
-            let found = tables.chunk_at(self.from.0, index);
+            let found = tables.chunk_at(source_inode, index);
             found.is_some_and(|(chunk, row)| {
                 !tables.shared_chunks().is_shared_chunk(chunk)
                     && !tables.timelines().lost_versions(chunk, &row).is_empty()
@@ -62,23 +65,25 @@ impl ShareChunks {
         };
         let is_sought = tables.shared_chunks().supports_integrity()
             && tables.timeline.holds_deletions
-            && self.indexes(self.from.1).any(may_be_sought);
-        let source_end = self.from.1.start() + self.length;
+            && self.indexes(source_first).any(may_be_sought);
+        let source_end = source_first.start() + self.length;
         let ends_both = source_end == source.size && self.end() >= target.size;
+        let ends_with_chunk = source_end <= source.size && self.length.is_multiple_of(CHUNK_SIZE);
         !tables.is_shared()
             && !is_sought
-            && self.from.0 != self.to.0
+            && source_inode != target_inode
             && source.class == target.class
-            && (ends_both || source_end <= source.size && self.length.is_multiple_of(CHUNK_SIZE))
+            && (ends_both || ends_with_chunk)
             && is_idle(self.from)
             && is_idle(self.to)
             && (self.end() <= target.size
-                || attr::lease_conflict(tables, self.to.0, self.end(), None).is_none())
+                || attr::lease_conflict(tables, target_inode, self.end(), None).is_none())
     }
 
     pub(crate) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        let inode = self.to.0;
-        let source = tables.need_file(self.from.0)?;
+        let (source_inode, source_first) = self.from;
+        let (inode, target_first) = self.to;
+        let source = tables.need_file(source_inode)?;
         let mut file = tables.need_file(inode)?;
         file.flags.check_unrestricted()?;
         if !(1..=snapshot::SHARED_BYTES_MAX).contains(&self.length) || self.end() > FILE_SIZE_MAX {
@@ -89,15 +94,15 @@ impl ShareChunks {
         }
 
         let size = file.size.max(self.end());
-        let recount = Recount::begin(tables, (inode, &file), size, self.indexes(self.to.1));
-        for (from, to) in self.indexes(self.from.1).zip(self.indexes(self.to.1)) {
+        let recount = Recount::begin(tables, (inode, &file), size, self.indexes(target_first));
+        for (from, to) in self.indexes(source_first).zip(self.indexes(target_first)) {
             // Removing the target's chunk may give the source's chunk to a snapshot, so the source's row is read
             // afterwards.
             if let Some((chunk, row)) = tables.chunk_at(inode, to) {
                 tables.kill_chunk(chunk, row);
             }
             if let Some((chunk, view)) = tables
-                .chunk_at(self.from.0, from)
+                .chunk_at(source_inode, from)
                 .and_then(|(chunk, row)| tables.cuts().committed(chunk, &row))
             {
                 tables.shared_chunks_mut().share_extent(chunk, view, (inode, to));

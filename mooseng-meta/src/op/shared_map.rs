@@ -20,6 +20,7 @@ pub(crate) fn create(
     settings: MirrorSettings,
     after: CellId,
 ) -> Result<Reply, FsError> {
+    // The set has as many regions as there are sites only if all names are valid and distinct.
     let regions: BTreeSet<_> =
         sites.iter().map(|site| &site.region).filter(|region| check_name(region).is_ok()).collect();
     if !(2..=MEMBERS_MAX).contains(&sites.len()) || regions.len() != sites.len() || !settings.is_valid() {
@@ -35,6 +36,7 @@ pub(crate) fn create(
     }
     let first = map.next_id(after).ok_or(FsError::NoSpace)?;
     let last = first.raw().checked_add(count - 1).ok_or(FsError::NoSpace)?;
+    // This creates an ordinary junction with the first cell. The rest makes it a shared one, and stores all members.
     let response = cell::create(tables, stamp, path, &sites[0].region, &sites[0].voters, after)?;
 
     tables.cell_map.last_id = last;

@@ -2,6 +2,9 @@
 //!
 //! Commands see a shared chunk as the row that it would have as their file's own. Storing or killing that *view* changes
 //! only the file's reference.
+//!
+//! A *holder* is a position that refers to a shared chunk: in a live file, a snapshot, a pin, a stand-in or a staged
+//! round. Its *reference* row has the length and the holes with which it sees the chunk.
 
 use bytes::Bytes;
 use mooseng_types::{ChunkId, ChunkIndex, ClassId, FormatVersion, InodeId};
@@ -75,7 +78,8 @@ impl SharedChunks<'_> {
         Reference { valid_length: view.valid_length, holes: view.holes.clone(), class }
     }
 
-    /// Whether the next lease at a position is that of a new patch, because the chunk must keep its bytes.
+    /// Whether the next lease at a position is that of a new patch, because the chunk must keep its bytes. That holds
+    /// for an idle, committed chunk that is shared, that a snapshot of a tree still needs, or that a mirror has pinned.
     #[must_use]
     #[doc(hidden)]
     pub fn is_immutable(self, chunk: ChunkId, row: &ChunkRow) -> bool {
@@ -160,7 +164,8 @@ impl SharedChunksMut<'_> {
     pub(super) fn freeze(&mut self, chunk: ChunkId) {
         let Some(mut row) = self.tables.chunk(chunk).filter(|row| !row.is_shared()) else { return };
         if row.granted.raw() < u32::MAX && self.tables.patch_over(chunk, &row).is_some() {
-            // A merge in progress would put the patch's bytes into it, and a restore must not assume a later one.
+            // A merge in progress would put the patch's bytes into the chunk, so a new version voids it. From format
+            // version 21, that version also tells a restore that no merge has happened.
             let next = self.tables.timelines().next_version(chunk, row.granted);
             if self.tables.shared_chunks().supports_integrity() {
                 self.tables.chunk_table_mut().reserve_exactly(chunk, &mut row, timeline::next_unmerged(next));
@@ -221,6 +226,7 @@ impl SharedChunksMut<'_> {
     /// Before format version 21, it otherwise becomes the file's own again, although a backup may give it to others.
     pub(crate) fn thaw(&mut self, chunk: ChunkId) {
         let Some(row) = self.tables.chunk(chunk).filter(ChunkRow::is_shared) else { return };
+        // Reading two references tells whether there is exactly one.
         let mut references = self.tables.shared_chunks().references(chunk, 2);
         let Some((holder, reference)) = references.pop() else { return };
         if !references.is_empty() || !holder.is_live_file() {

@@ -1,4 +1,9 @@
 //! Cuts, releases and merges snapshots.
+//!
+//! These snapshots serve other cells, the *subscribers*. A round ships the changes between a subscriber's *base*, which
+//! it has, and its *open* snapshot. Each snapshot has a table of *before-images*: rows as they were before their first
+//! change after its cut. When no subscriber needs a snapshot, it is *released*, and its table is *merged* into the
+//! previous one.
 
 use mooseng_types::{CellId, ChunkId, FsError, TimeNs};
 
@@ -44,6 +49,8 @@ pub(crate) fn cut(
         return Err(FsError::LeaseHeld);
     }
 
+    // The list also has open tails, whose rows were given a holder that the stored ones lack. Only real leases are
+    // suspended.
     let active =
         active.into_iter().filter(|(chunk, row)| tables.chunk(*chunk).as_ref() == Some(row)).collect();
     suspension::suspend_leases(tables, next_id(tables), active);
@@ -226,7 +233,8 @@ fn pass_image(tables: &mut Tables, key: &[u8], from: SnapshotId, to: SnapshotId,
     }
 }
 
-/// Completes an entry: applies the key limit, and stores the snapshots' row if it has changed.
+/// Completes an entry: applies the key limit, and stores the snapshots' row if it has changed. A subscriber without an
+/// open round loses its base once more keys have changed than the limit allows, so its next round is a full one.
 pub(crate) fn end_entry(tables: &mut Tables) {
     if !tables.rows.has_unsaved_snapshots() {
         return;

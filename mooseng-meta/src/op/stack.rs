@@ -51,10 +51,13 @@ impl SharedChunks<'_> {
     /// Returns the base and the ranges of the patch that results if the newest patches of a stack are merged.
     pub(crate) fn merged_patch(self, top: &ChunkRow) -> Option<PatchBase> {
         let MergedPatch { count, ranges } = self.stack_of(top).merge();
-        Some(PatchBase { chunk: self.bases_of(top).get(count - 1)?.0, patched: ranges })
+        // The merge replaces `top` and the first `count - 1` chunks underneath it, so the next one is its base.
+        let base = self.bases_of(top).get(count - 1).map(|(chunk, _)| *chunk)?;
+        Some(PatchBase { chunk: base, patched: ranges })
     }
 
-    /// Returns the first chunk of a stack of which a patch with these ranges does not hide everything.
+    /// Returns the highest chunk of the stack at `top` that would stay visible underneath a patch with these ranges.
+    /// The lowest chunk always counts as visible.
     pub(crate) fn first_visible(self, top: ChunkId, at: ExtentId, ranges: &ByteRanges) -> ChunkId {
         let hidden_base = |chunk: &ChunkId| {
             let below = self.chunk_in(*chunk, at)?.below?;

@@ -1,4 +1,7 @@
 //! Keeps the [staged chunks](crate::staged_chunks), and the index that finds an imported chunk by its tag.
+//!
+//! A *content tag* identifies a chunk's bytes across cells. A *wanted* extent is one that a round needs for a position
+//! in a file.
 
 use std::collections::BTreeSet;
 
@@ -188,10 +191,13 @@ impl Imports<'_> {
     pub fn chunks_with(self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
         let prefix = [BY_TAG, &tag_bytes(wanted.tag)].concat();
         let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, prefix.len()));
+        // The candidates are the chunks that were imported with the tag, and the chunk that the tag names, which may be
+        // this cell's own.
         let candidates =
             self.tables.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().chain([wanted.tag.chunk]);
         let holds = |(chunk, row): &(ChunkId, ChunkRow)| {
-            // A staged chunk is never written, and gets its tag only when it is attached.
+            // A staged chunk gets its tag only when it is attached. It is never written, so while it has its first
+            // version, it holds the bytes under which the index lists it.
             let is_staged = || row.is_detached() && *chunk != wanted.tag.chunk && row.committed.raw() == 1;
             row.is_quiet()
                 // Only a holder knows how much of its base a shared or staged patch has.

@@ -26,7 +26,9 @@ impl Imports<'_> {
             return None;
         }
         let (top, row) = self.replaced_by(source, wanted)?;
-        let is_stable = (row.is_quiet() || self.tables.shared_chunks().is_shared_chunk(top) && !row.differs)
+        // The bytes must be the same on all copies and stay so: the chunk is quiet, or shared with equal copies; it is
+        // no open tail; and the copies of the chunks underneath it are equal too.
+        let is_stable = (row.is_quiet() || (self.tables.shared_chunks().is_shared_chunk(top) && !row.differs))
             && !self.tables.session_table().is_tail(top, &row)
             && self.tables.shared_chunks().bases_of(&row).iter().all(|(_, base)| !base.differs);
         is_stable.then_some((top, row))
@@ -60,13 +62,16 @@ impl Imports<'_> {
     #[must_use]
     #[doc(hidden)]
     pub fn patch_base_for(self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
-        let (top, row) = (wanted.valid_length > WHOLE_MAX).then(|| self.sharable(source, wanted))??;
+        if wanted.valid_length <= WHOLE_MAX {
+            return None;
+        }
+        let (top, row) = self.sharable(source, wanted)?;
         // Another chunk is the better base if it was imported from the same one, as after a rename over this file.
         // A patch over this stack is not: another member's round may have staged the same change.
         let likeliest = self.bases_for(source, wanted).first().map(|(chunk, _)| *chunk)?;
-        (self.tables.shared_chunks().stack_ids(top).last()
-            == self.tables.shared_chunks().stack_ids(likeliest).last())
-        .then_some((top, row))
+        let has_same_bottom = self.tables.shared_chunks().stack_ids(top).last()
+            == self.tables.shared_chunks().stack_ids(likeliest).last();
+        has_same_bottom.then_some((top, row))
     }
 
     /// Returns the patch that holds some changes to a chunk, or `None` if a whole chunk is better. If the stack is full,

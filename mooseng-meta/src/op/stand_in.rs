@@ -43,7 +43,8 @@ impl SharedChunks<'_> {
         self.tables.row(&row_key(at)).map(Number::chunk)
     }
 
-    /// Returns what a snapshot gets in place of a leased chunk, or `None` if it must wait.
+    /// Returns what a snapshot gets in place of a leased chunk, or `None` if it must wait. If a lapsed session holds
+    /// the lease, that is the base of a patch without a commit, or else the complete stand-in.
     pub(crate) fn substitute(self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
         if !self.is_abandoned(chunk, row) {
             return None;
@@ -95,7 +96,9 @@ impl SharedChunksMut<'_> {
 /// Allocates the stand-in that these servers are to fill. It replaces any earlier attempt.
 pub(crate) fn begin(tables: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
     tables.shared_chunks().needing_stand_in(at).ok_or(FsError::Stale)?;
-    servers.first().ok_or(FsError::Invalid)?;
+    if servers.is_empty() {
+        return Err(FsError::Invalid);
+    }
     let goal = DetachedGoal::Class(tables.need(at.0)?.class);
     let layout = Layout::Copies(servers.to_vec());
     tables.goals().must_allow(&layout)?;

@@ -44,7 +44,10 @@ impl SharedChunks<'_> {
 
     /// Returns the version of the last attempt to merge a patch, or 0 before the first. `None` if it has no successor.
     pub(crate) fn last_merge(self, patch: ChunkId) -> Option<ChunkVersion> {
-        let Number(version) = self.supports_integrity().then(|| self.tables.row(&row_key(patch)))??;
+        if !self.supports_integrity() {
+            return None;
+        }
+        let Number(version) = self.tables.row(&row_key(patch))?;
         Some(ChunkVersion::from_raw(version.try_into().ok()?))
     }
 
@@ -61,10 +64,14 @@ impl SharedChunks<'_> {
         let is_restored = row.below.is_some()
             && row.lease.is_none()
             && !self.tables.timelines().lost_versions(patch, row).is_empty();
+        if !is_restored {
+            return None;
+        }
         let chunk = successor_of(patch);
-        let last = is_restored.then(|| self.last_merge(patch))??;
+        let last = self.last_merge(patch)?;
         let pending = self.tables.row::<PendingCopy>(&tree::of_extent(tree::COPIES, row.position()));
-        // The leftovers of earlier attempts may be older than the backup.
+        // The leftovers of earlier attempts may be older than the backup. So the last attempt counts only if it is
+        // still running. Otherwise the range begins with the next attempt, which is two versions on.
         let is_running = pending.is_some_and(|pending| {
             pending.is_successor(self.tables) && self.source_of(row.position(), &pending).is_some()
         });
@@ -96,6 +103,7 @@ impl SharedChunksMut<'_> {
 pub(crate) fn begin_merge(tables: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
     let (patch, row) = tables.shared_chunks().mergeable_patch(at).ok_or(FsError::Stale)?;
     let key = tree::of_extent(tree::COPIES, at);
+    // The merge is refused if the versions are used up, or a copy is already pending at this position.
     let last = tables
         .shared_chunks()
         .last_merge(patch)
@@ -106,7 +114,9 @@ pub(crate) fn begin_merge(tables: &mut Tables, at: ExtentId, servers: &[ServerId
     let version = last.ok_or(FsError::Stale)?.next();
     let version = tables.timelines().next_version(chunk, version);
     let layout = Layout::Copies(servers.to_vec());
-    servers.first().ok_or(FsError::Invalid)?;
+    if servers.is_empty() {
+        return Err(FsError::Invalid);
+    }
     tables.goals().must_allow(&layout)?;
     let goal = DetachedGoal::Class(tables.need(at.0)?.class);
 
@@ -139,7 +149,9 @@ pub(crate) fn follow_merge(
 ) -> Result<Reply, FsError> {
     let row = tables.chunk(patch).ok_or(FsError::Stale)?;
     let (chunk, versions) = tables.shared_chunks().lost_merge(patch, &row).ok_or(FsError::Stale)?;
-    servers.first().ok_or(FsError::Invalid)?;
+    if servers.is_empty() {
+        return Err(FsError::Invalid);
+    }
     let committed = ChunkVersion::from_raw(versions.start.raw() - 1);
 
     doubtful_holes::give_up(tables, row.position());

@@ -14,6 +14,7 @@ use crate::tables::{SessionTable, SessionTableMut, Tables};
 /// Closes the tail of a committed chunk, and opens it again if the writer asks for that.
 pub(super) fn committed(tables: &mut Tables, chunk: ChunkId, row: &ChunkRow, opens: bool) {
     tables.session_table_mut().drop_tail(chunk, row);
+    // Only a chunk that is no patch, has no holes and has room to grow can be a tail. A file has at most one.
     let is_plain = row.below.is_none() && row.holes.is_empty() && u64::from(row.valid_length) < CHUNK_SIZE;
     if let Some(writer) = row.lease
         && opens
@@ -73,14 +74,15 @@ impl SessionTable<'_> {
         self.tables.tails.get(&row.inode).is_some_and(|tail| tail.chunk == chunk)
     }
 
-    /// Returns the chunks with an open tail, except those whose lease belongs to a session that `is_known`. Each row names
-    /// its writer as the holder, because a tail holds up cuts as a lease does.
+    /// Returns the chunks with an open tail, except those whose lease belongs to a session for which `is_listed` holds:
+    /// the caller lists those with the leases. Each row names its writer as the holder, because a tail holds up cuts as
+    /// a lease does.
     pub(super) fn other_tails(
         self,
-        is_known: impl Fn(SessionId) -> bool,
+        is_listed: impl Fn(SessionId) -> bool,
     ) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
         self.tables.tails.values().filter_map(move |tail| {
-            let row = self.tables.chunk(tail.chunk).filter(|row| !row.lease.is_some_and(&is_known))?;
+            let row = self.tables.chunk(tail.chunk).filter(|row| !row.lease.is_some_and(&is_listed))?;
             Some((tail.chunk, ChunkRow { lease: Some(tail.writer), ..row }))
         })
     }

@@ -1,4 +1,8 @@
 //! Begins [timelines](crate::timeline), and skips the ids that a lost history may have issued.
+//!
+//! A *lost history* is what the masters had applied after the state to which they were restored. The chunkservers'
+//! *marks* show how far the masters had got, and so can prove such a *rollback*. A start is *witnessed* if enough
+//! chunkservers have connected to tell.
 
 use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, FsError, SessionId};
 
@@ -52,7 +56,8 @@ pub(crate) fn begin(
     tables.timelines_mut().raise_issued(std::array::from_fn(|kind| {
         let next = own[kind].max(seen.issued[kind]);
         let least = skipped[kind].min(limits[kind].saturating_sub(next) / REMAINDER_DIVISOR);
-        // The random part separates two restores of one backup that have no chunkserver in common.
+        // The random part separates two restores of one backup that have no chunkserver in common. It is the timeline's
+        // id modulo `least`, or 0 if nothing is skipped.
         next + least + id.checked_rem(least).unwrap_or(0)
     }));
     tables.timeline.first_chunk = tables.counters.next_chunk;

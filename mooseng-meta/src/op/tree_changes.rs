@@ -20,7 +20,7 @@ impl Trees<'_> {
         is_known: impl Fn(InodeId) -> bool,
     ) -> Result<(BTreeSet<InodeId>, Vec<u8>), FsError> {
         let rows = &self.tables.rows;
-        let number = rows.trees.original(from).ok_or(FsError::NotFound)?.0;
+        let (number, _) = rows.trees.original(from).ok_or(FsError::NotFound)?;
         // If `to` is in no snapshot, it is the live tree, which counts as newer than all.
         let other = rows.trees.original(to).map_or(u64::MAX, |(number, _)| number);
         // A sweep moves images to earlier tables, so the tables are read from the newest on. A cursor is the key of an
@@ -32,7 +32,7 @@ impl Trees<'_> {
                 .snapshots
                 .range(range())
                 .next_back()
-                .map(|snapshot| snapshot.0)
+                .map(|(table, _)| table)
                 .max(rows.trees.removed.range(range()).next_back())
                 .copied()
         };
@@ -59,11 +59,15 @@ impl Trees<'_> {
             // A file with changed chunks is itself a result, and so is a directory. Any other change yields only the
             // directories above the object.
             let is_listed = key[0] == b'f' || self.tables.need_dir(inode).is_ok();
-            let mut open =
+            let mut pending =
                 if is_listed { vec![inode] } else { rows.directories_of(inode, LINKS_MAX as usize) };
-            while let Some(at) = open.pop() {
-                if is_within(at) && !is_known(at) && found.insert(at) {
-                    open.extend(rows.directories_of(at, LINKS_MAX as usize));
+            while let Some(at) = pending.pop() {
+                if !is_within(at) || is_known(at) {
+                    continue;
+                }
+                let is_new = found.insert(at);
+                if is_new {
+                    pending.extend(rows.directories_of(at, LINKS_MAX as usize));
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! Starts, advances and stops the [jobs on trees](crate::tree_job).
 //!
-//! A step is no single change: what it has done stays if it then fails. Its failure is part of the job's row.
+//! Unlike other commands, a step is not atomic: what it has done stays if it then fails. The failure is recorded in the
+//! job's row.
 
 mod clone;
 mod copy;
@@ -49,6 +50,7 @@ impl Trees<'_> {
             return Err(FsError::ReadOnly);
         }
         let is_valid = match &new.task {
+            // A directory can be cloned only from a snapshot. Any other object may be live.
             Task::Clone { source, .. } => {
                 !self.tables.need(*source)?.is_dir() || trees.original(*source).is_some()
             }

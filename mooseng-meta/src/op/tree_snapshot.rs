@@ -20,7 +20,7 @@ use crate::tree_snapshot::{
 use crate::usage::Backfill;
 
 impl Trees<'_> {
-    /// Returns a test of whether an object is a directory, or has a name below it.
+    /// Returns a test of whether an object is the directory `root`, or has a name below it.
     #[doc(hidden)]
     pub fn within(self, root: InodeId) -> impl FnMut(InodeId) -> bool {
         let mut known = BTreeMap::new();
@@ -120,9 +120,11 @@ impl Trees<'_> {
             self.tables.rows.collect(b"i", &from, 1, |key, _| key::number_at(key, 1) >> PAGE_BITS).pop()
         };
         let pages: Vec<u64> = std::iter::successors(page_from(0), |page| page_from(page + 1)).collect();
+        // There is no room at the limit of all snapshots, of this directory's or of the temporary ones. Nor is there
+        // any if the numbers of live inodes have reached the range that is set aside for snapshots.
         let is_full = trees.snapshots.len() >= SNAPSHOTS_MAX
             || trees.of(new.root).count() >= PER_DIRECTORY_MAX
-            || new.origin == Origin::Temporary && trees.temporary.len() >= TEMPORARY_MAX
+            || (new.origin == Origin::Temporary && trees.temporary.len() >= TEMPORARY_MAX)
             || self.tables.counters.next_inode >= FIRST_COUNT
             || pages.last().is_some_and(|page| snapshot::is_in_range(InodeId::from_raw(page << PAGE_BITS)));
         if is_full {
@@ -165,7 +167,8 @@ pub(crate) fn create(tables: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> R
     let number = take_number(tables, first_page + pages.len() as u64);
     let renewed = tables.accounts().steady_now();
     put(tables, number, TreeSnapshot { wanted: new.clone(), created: stamp, renewed, pages, first_page });
-    // With the cached covers, which lack the new snapshot, a change would save no image for it.
+    // An object's *cover* lists the snapshots that may contain it. The cached covers lack the new snapshot, so with
+    // them a change would save no image for it.
     tables.rows.trees.covers.clear();
 
     for substitute in substitutes {
@@ -212,6 +215,7 @@ pub(super) fn skip_numbers(tables: &mut Tables, random: u64) {
 /// fail.
 fn prune(tables: &mut Tables, stamp: TimeNs, new: &NewSnapshot) {
     let retention = match (new.origin, tables.rows.trees.schedules.get(&new.root).cloned()) {
+        // Only the latest `keep` stay, and none by hour, day, week or month.
         (Origin::Backup(keep), _) => Retention([keep, 0, 0, 0, 0]),
         (Origin::Scheduled, Some(schedule)) => {
             let restarted = Schedule { since: stamp, has_run: true, ..schedule.clone() };
@@ -225,7 +229,7 @@ fn prune(tables: &mut Tables, stamp: TimeNs, new: &NewSnapshot) {
     let same_kind =
         newest_first.filter(|(_, snapshot)| std::mem::discriminant(&snapshot.wanted.origin) == kind);
     for number in retention.surplus(same_kind.map(|(number, snapshot)| (number, snapshot.created))) {
-        // The next snapshot removes one that a job still reads.
+        // A snapshot that a job still reads stays, until a later call finds it unused.
         if !tables.rows.trees.is_in_use(number) {
             remove(tables, number);
         }
@@ -240,6 +244,8 @@ pub(crate) fn remove(tables: &mut Tables, number: u64) -> Reply {
     let directory = snapshot.wanted.root;
     let has_others = tables.rows.trees.of(directory).next().is_some();
     mark_listings_changed(tables, directory, has_others);
+    // The root of any other cell than the root cell keeps its `.snapshots`, which also lists those of removed
+    // directories.
     if !has_others && (tables.cell == CellId::ROOT || directory != tables.cell.root()) {
         close_snapshots_dir(tables, SnapshotsDir { inherits: false, directory });
     }

@@ -164,6 +164,7 @@ impl<'a> View<'a> {
             == self.confinement.root
     }
 
+    /// Whether this session may have had an object open when it lost its names in the export, and so still sees it.
     fn keeps_deleted(&self, inode: InodeId) -> bool {
         self.session.is_some_and(|session| is_kept_for(self.tables, inode, self.confinement.export, session))
     }
@@ -192,6 +193,7 @@ impl<'a> View<'a> {
             let Some(row) = self.tables.inode(at).filter(|row| row.is_dir() && row.nlink > 0) else {
                 break false;
             };
+            // `None` means that the export has no squash, so that no permissions apply.
             let passes = self.apply_rule(at, &row, |actor, attr, acl| {
                 actor.has_uid(attr.uid) || actor.permits(attr, acl, SEARCH)
             });
@@ -204,14 +206,14 @@ impl<'a> View<'a> {
         };
         // This is the number of directories, from the start of `path`, that can be entered. A walk that misses the root
         // may still have passed the export's part of `lost+found`.
-        let inside = if reaches_root || path.is_empty() {
+        let enterable_count = if reaches_root || path.is_empty() {
             path.len()
         } else {
             let rescued = lost_found::find_for(self.tables, self.confinement.export).ok().flatten();
             path.iter().position(|at| Some(*at) == rescued).map_or(0, |position| position + 1)
         };
-        entered.extend(path.into_iter().enumerate().map(|(position, at)| (at, position < inside)));
-        reaches_root || inside > 0
+        entered.extend(path.into_iter().enumerate().map(|(position, at)| (at, position < enterable_count)));
+        reaches_root || enterable_count > 0
     }
 }
 
@@ -226,7 +228,8 @@ pub(crate) fn is_kept_for(tables: &Tables, inode: InodeId, export: ExportId, ses
         .is_some_and(|row| session.count() < row.next_session && row.exports.contains(&export))
 }
 
-/// Whether a name is of an object that can be located by it.
+/// Whether an entry needs no further back-reference: its object is missing, records its parent or lies in a snapshot,
+/// or has a back-reference for this name or for an unknown name in this directory.
 pub(crate) fn is_recorded(tables: &Tables, inode: InodeId, directory: InodeId, name: &[u8]) -> bool {
     tables.inode(inode).is_none_or(|row| row.parent.raw() != 0)
         || tables.rows.trees.shows(inode)

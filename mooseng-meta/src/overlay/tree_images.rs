@@ -1,4 +1,8 @@
 //! Writes the before-images for snapshots of trees, below all commands. `op::sharing` writes those of extents.
+//!
+//! An *image* is the old value of a row, stored in the *table* of the newest snapshot that needs it. A row's *head*
+//! lists the tables that have an image of it, each with whether the row existed. An object's *cover* is the set of
+//! snapshots that may contain it.
 
 use bytes::Bytes;
 use mooseng_types::InodeId;
@@ -35,20 +39,23 @@ impl Overlay {
     /// Returns the snapshots that may contain an object.
     pub(crate) fn cover(&self, inode: InodeId) -> Cover {
         let mut cover = Cover::default();
-        let mut open = vec![inode];
+        let mut pending = vec![inode];
         for _ in 0..VISITED_MAX {
-            let Some(at) = open.pop() else { return cover };
+            let Some(at) = pending.pop() else { return cover };
             if let Some(known) = self.trees.covers.get(&at) {
                 cover.extend(known.0.clone());
                 continue;
             }
             cover.extend(self.trees.newest_of(at, u64::MAX).map(|newest| (at, newest)));
+            // An object that has lost a name stays in the snapshots that covered it then. `note_departure` records
+            // them.
             cover.extend(self.row::<Cover>(&tree::numbered(tree::LEFT, at.raw())).unwrap_or_default().0);
-            open.extend(self.directories_of(at, LINKS_MAX));
-            if open.len() > LINKS_MAX {
+            pending.extend(self.directories_of(at, LINKS_MAX));
+            if pending.len() > LINKS_MAX {
                 break;
             }
         }
+        // The search has reached one of its limits, so the object counts as part of every snapshot.
         Cover([(Cover::ANY, self.trees.counters.last_snapshot)].into())
     }
 
@@ -72,7 +79,8 @@ impl Overlay {
         matches!(self.head(&key::inode(inode)).as_of(number), Some((_, false)))
     }
 
-    /// Returns the table that needs an image before this row of an object changes.
+    /// Returns the table that needs an image before this row of an object changes: that of the newest snapshot in its
+    /// cover, unless the object is younger or the snapshot already reads an image.
     fn table_for(&self, key: &[u8], inode: InodeId, cover: &Cover) -> Option<u64> {
         self.trees
             .newest(cover)
@@ -81,7 +89,10 @@ impl Overlay {
 
     /// Like `table_for`, with the object's cover.
     pub(crate) fn image_due(&self, key: &[u8], inode: InodeId) -> Option<(u64, Cover)> {
-        let cover = (!self.trees.snapshots.is_empty()).then(|| self.cover(inode))?;
+        if self.trees.snapshots.is_empty() {
+            return None;
+        }
+        let cover = self.cover(inode);
         Some((self.table_for(key, inode, &cover)?, cover))
     }
 
@@ -96,8 +107,10 @@ impl Overlay {
 
     /// The same for a quota, which snapshots keep only from format version 21 on.
     pub(crate) fn keep_tree_image(&mut self, key: &[u8], new: Option<&Bytes>) {
-        let owner = (!self.trees.snapshots.is_empty()).then(|| tree::owner(key)).flatten();
-        let Some((inode, _)) = owner else { return };
+        if self.trees.snapshots.is_empty() {
+            return;
+        }
+        let Some((inode, _)) = tree::owner(key) else { return };
         let cover = match new {
             // A new inode has no row yet, so it takes the cover of its directory.
             Some(value) if key[0] == b'i' && !self.contains(key) => {

@@ -1,4 +1,9 @@
 //! Shows the rows of snapshots and of `.snapshots` under inode numbers of their own, so that every query can read them.
+//!
+//! An object's number in a snapshot is its *shown* number, and its live number the *original*. A snapshot reads a row's
+//! *image*, its saved old value, if the row has changed since, and otherwise the live row. A row's *head* lists its
+//! images. The first byte of a key names its table: `i` for inodes, `d` for directory entries, `x` for extended
+//! attributes.
 
 use std::collections::BTreeMap;
 
@@ -41,12 +46,12 @@ impl Overlay {
     }
 
     pub(super) fn get_shown(&self, key: &[u8]) -> Option<Bytes> {
-        let (inode, at) = tree::owner(key)?;
+        let (inode, offset) = tree::owner(key)?;
         if let Some(snapshots_dir) = self.trees.snapshots_dir_at(inode) {
             return self.get_in_snapshots_dir(snapshots_dir, key);
         }
         let (number, original) = self.trees.original(inode)?;
-        let key = tree::with_inode(key, at, original);
+        let key = tree::with_inode(key, offset, original);
         self.show(&self.trees.snapshots[&number], &key, self.get_in(number, &key)?)
     }
 
@@ -55,7 +60,9 @@ impl Overlay {
         Some(match key[0] {
             b'i' => {
                 let mut row: InodeRow = decode(key, &value);
-                row.parent = match tree::owner(key)?.0 {
+                let (original, _) = tree::owner(key)?;
+                // A snapshot shows no object without a name. Its root lies in `.snapshots`, and parent 0 stays 0.
+                row.parent = match original {
                     _ if row.nlink == 0 => return None,
                     directory if directory == snapshot.wanted.root => {
                         self.trees.inode_of(SnapshotsDir { inherits: false, directory })?
@@ -87,7 +94,8 @@ impl Overlay {
     }
 
     pub(super) fn scan_shown(&self, prefix: &[u8], from: &[u8], visit: Visit<'_>) {
-        let Some((inode, at)) = tree::owner(prefix) else { return };
+        // `offset` is where the inode number lies in the key.
+        let Some((inode, offset)) = tree::owner(prefix) else { return };
         if !from.starts_with(prefix) {
             return;
         }
@@ -107,20 +115,20 @@ impl Overlay {
         let snapshot = &self.trees.snapshots[&number];
         let is_link = prefix.starts_with(tree::LINKS);
         let shown_key = |key: &[u8]| {
-            let key = tree::with_inode(key, at, inode);
+            let key = tree::with_inode(key, offset, inode);
             // The key of a back-reference also names a directory, in the 8 bytes after the object.
             if !is_link {
                 return Some(key);
             }
             Some(tree::with_inode(
                 &key,
-                at + 8,
-                snapshot.shown(InodeId::from_raw(key::number_at(&key, at + 8)))?,
+                offset + 8,
+                snapshot.shown(InodeId::from_raw(key::number_at(&key, offset + 8)))?,
             ))
         };
-        let mut next = Some(tree::with_inode(if is_link { prefix } else { from }, at, original));
+        let mut next = Some(tree::with_inode(if is_link { prefix } else { from }, offset, original));
         while let Some(start) = next {
-            let page = self.page_in(number, &tree::with_inode(prefix, at, original), &start);
+            let page = self.page_in(number, &tree::with_inode(prefix, offset, original), &start);
             let rows = page
                 .rows
                 .into_iter()
@@ -130,6 +138,8 @@ impl Overlay {
         }
     }
 
+    /// Reads one page of the rows of a snapshot under their original keys: the images of the changed rows, and the live
+    /// others.
     fn page_in(&self, number: u64, prefix: &[u8], from: &[u8]) -> RowPage {
         let mut page = RowPage::before(self.end_of_span(number, prefix, from));
         let end = page.next.as_deref().map(tree::head);
@@ -152,7 +162,7 @@ impl Overlay {
     /// Returns the key before which a page of a large directory ends. Without it, every page would pass all heads that a
     /// sweep has deleted.
     fn end_of_span(&self, number: u64, prefix: &[u8], from: &[u8]) -> Option<Vec<u8>> {
-        let (directory, at) = tree::owner(prefix)?;
+        let (directory, offset) = tree::owner(prefix)?;
         if prefix != key::dentries(directory) {
             return None;
         }
@@ -163,7 +173,7 @@ impl Overlay {
         }
         // The entries are ordered by the hashes of their names, which are spread evenly.
         let span = key::COOKIES_END.checked_div(row.size)?.checked_mul(SPANNED_ENTRIES)?;
-        let start = match from[at + 8..].first_chunk() {
+        let start = match from[offset + 8..].first_chunk() {
             Some(hash) => u64::from_be_bytes(*hash),
             None => 0,
         };
@@ -202,14 +212,14 @@ impl Overlay {
     /// Returns the `.snapshots` directories of the directories that rounds have removed, which that of the cell's root lists.
     fn orphans(&self, snapshots_dir: SnapshotsDir) -> BTreeMap<FileName, Dentry> {
         let cell = snapshots_dir.directory.cell();
-        let lists = !snapshots_dir.inherits && cell != CellId::ROOT && snapshots_dir.directory == cell.root();
+        let lists_orphans = !snapshots_dir.inherits && cell != CellId::ROOT && snapshots_dir.directory == cell.root();
         let entry = |snapshots_dir: &SnapshotsDir| {
             let name =
                 FileName::parse(format!("removed-{}", snapshots_dir.directory.raw()).as_bytes()).ok()?;
             Some((name, Dentry { inode: self.trees.inode_of(*snapshots_dir)?, kind: FileKind::Directory }))
         };
         let all =
-            self.trees.snapshots_dirs.keys().take_while(|snapshots_dir| lists && !snapshots_dir.inherits);
+            self.trees.snapshots_dirs.keys().take_while(|snapshots_dir| lists_orphans && !snapshots_dir.inherits);
         all.filter(|snapshots_dir| self.inode(snapshots_dir.directory).is_none_or(|row| row.nlink == 0))
             .filter_map(entry)
             .collect()

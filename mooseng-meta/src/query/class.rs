@@ -116,8 +116,8 @@ impl Goals<'_> {
         self.goal_of_class(row, now).map(|(goal, strictness)| (self.across_regions(goal), strictness))
     }
 
-    /// Returns the goal of all chunks that are not detached, if it is the same for all and at any time. It spares a
-    /// sweep the reading of every file's inode.
+    /// Returns the goal of all chunks that are not detached, if it is the same for all and at any time: all objects are
+    /// in the default class, whose id is 0. It spares a sweep the reading of every file's inode.
     #[must_use]
     #[doc(hidden)]
     pub fn common_goal(self) -> Option<Goal> {
@@ -151,7 +151,8 @@ impl Goals<'_> {
             });
             run.is_empty()
         };
-        (runs.clone().count() <= files.len() / RUN_FILES_MIN && runs.all(has_class)).then_some(goal)
+        let scans_pay = runs.clone().count() <= files.len() / RUN_FILES_MIN;
+        (scans_pay && runs.all(has_class)).then_some(goal)
     }
 
     /// Returns the goal of a class, unless it depends on the file or the time.
@@ -190,6 +191,7 @@ impl Goals<'_> {
     ) -> Option<(Goal, Strictness)> {
         let strictness = class.strictness;
         if let Some(code) = row.layout.code() {
+            // A chunk that is encoded keeps a goal with its code, if the class has one in any state.
             let explicit = ClassState::ALL.into_iter().filter_map(|state| class.explicit_goal(state));
             if let Some(goal) =
                 std::iter::once(class.goal(state)).chain(explicit).find(|goal| goal.code() == Some(code))
@@ -199,6 +201,8 @@ impl Goals<'_> {
         }
         let goal = class.goal(state);
         let Some(code) = goal.code() else { return Some((goal.clone(), strictness)) };
+        // A goal with a code applies only to an idle chunk that is no patch, and only if the shards take less space
+        // than full copies.
         let is_idle = row.below.is_none() && (row.is_shared() || self.is_idle(row.inode, now));
         let length = self.tables.chunk_table().copy_length(row);
         let replicated = goal.while_written();

@@ -12,7 +12,10 @@ impl PathTable<'_> {
     /// Returns the conflict at a path, if it has one.
     #[must_use]
     pub fn conflict(self, key: &PathKey) -> Option<Conflict> {
-        let row = Some(self.path_row(key)).filter(crate::shared::PathRow::has_conflict)?;
+        let row = self.path_row(key);
+        if !row.has_conflict() {
+            return None;
+        }
         let placed = row.entry.versions().iter().filter_map(|version| row.placed(version.dot));
         Some(Conflict {
             path: self.path_from_root(key)?,

@@ -2,6 +2,10 @@
 //!
 //! Each staged entry is merged with the local entry as it is at that moment, so local changes and the rounds of other
 //! sources may come between any two steps. Merging is idempotent: a round that skips an entry is simply repeated.
+//!
+//! A *round* ships a member's changes up to a cut; a *full* one has all its entries. Its records are first *staged* in
+//! rows of their own. A *known vector* covers the changes that a member's map reflects. `installed` is the cut of the
+//! last round that was merged completely, which is the base of the next.
 
 mod batch;
 mod content;
@@ -47,7 +51,8 @@ impl ImportsMut<'_> {
 
 /// Continues to check that the wanted extents are staged, and then starts the merge.
 pub(super) fn publish(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<(), FsError> {
-    // Another round could add a version that a full round omits, at a path which that round has already passed.
+    // Another round could add a version that a full round omits, at a path which that round has already passed. So two
+    // rounds may be installed at the same time only if neither is full.
     let excludes = |(_, other): &(CellId, Source)| {
         other.is_installing()
             && (run.round.is_full() || other.round.as_ref().is_some_and(InboundRound::is_full))
@@ -76,10 +81,12 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
     let mut is_over = batch.next.is_none();
     for (key, is_addition) in &batch.paths {
         if run.round.has_conflict && !is_addition {
-            // A removal may be half of a rename whose other half was skipped.
+            // A path was skipped, and a removal may be the other half of its rename. The additions come first, so the
+            // round ends here.
             is_over = true;
             break;
         }
+        // The round leaves out some files. A path keeps a file whose new name has not been installed.
         if run.round.omitted.any() && !is_addition && paths::awaits_rename(run.tables, &remote, key) {
             continue;
         }

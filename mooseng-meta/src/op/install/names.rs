@@ -1,4 +1,7 @@
 //! Installs the names of a round, and deletes the objects that are left without one.
+//!
+//! An *unnamed* object has no name for the time being, and may still get one from the round. An *omitted* file is one
+//! that the round leaves as it is, because its data could not be fetched.
 
 use bytes::Bytes;
 use mooseng_types::{FileKind, FileName, InodeId, TimeNs};
@@ -30,8 +33,9 @@ fn each_name(
     })
 }
 
-/// Removes the names of directories, or those of other objects, that the source does not have. A difference lists them,
-/// and a full round omits them.
+/// Removes the names that the source does not have: those of directories if `of_directories`, and otherwise those of
+/// all other objects. A round with a base lists these names. A full round leaves them out, so all local entries are
+/// examined.
 pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progress {
     let is_due = |dentry: &Dentry| (dentry.kind == FileKind::Directory) == of_directories;
     if !run.round.is_full() {
@@ -85,6 +89,8 @@ pub(super) fn link_all(run: &mut Run<'_>) -> Progress {
         // A file that an omitted one has replaced is the last good version under this name.
         let is_gone = |old: InodeId| !run.ships_named(old);
         let is_omitted = run.omits(target);
+        // The name is skipped if it would damage the tree, or displace such a last good version. The round then has a
+        // conflict, unless the target is omitted.
         if !may_link(run.tables, parent, target) || (is_omitted && old.is_some_and(is_gone)) {
             run.round.has_conflict |= !is_omitted;
             return;
@@ -106,6 +112,7 @@ fn may_link(tables: &Tables, parent: InodeId, target: InodeId) -> bool {
     if !row.is_dir() {
         return row.nlink > 0 || links::is_unnamed(tables, target);
     }
+    // A directory must have no other name, and must not become its own ancestor.
     let above = |at: &InodeId| tables.inode(*at).map(|row| row.parent).filter(|above| above != at);
     links::is_unnamed(tables, target) && std::iter::successors(Some(parent), above).all(|at| at != target)
 }
@@ -143,6 +150,7 @@ pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
         if row.is_some_and(|row| row.is_dir()) {
             let entries = links::entries(run.tables, inode, run.budget + 1);
             if !entries.is_empty() {
+                // A local-only directory returns to `lost+found`. Any other is emptied first, and found again later.
                 let is_relinked = local::relink(run.tables, stamp, inode);
                 if !is_relinked {
                     run.spend(entries.len());

@@ -98,6 +98,7 @@ fn validate(
     for record in records {
         let object = record.object();
         let known = || objects.get(&object).copied().or_else(|| staged_object(tables, source, object));
+        // `None` means that the record is invalid. `Known` and `Entry` belong only to rounds of shared directories.
         let found = match record {
             Record::Object(staged) => {
                 let is_same_kind =
@@ -131,7 +132,8 @@ pub(super) fn store(
         let object = record.object();
         let count = record.object().count();
         let key = match record {
-            // An object goes with its last name, which has a record of its own.
+            // An object goes with its last name, which has a record of its own. So this record is needed only for an
+            // object in a mirrored trash.
             Record::Gone { .. }
                 if !tables.namespace().is_trash_mirrored()
                     || tables.trashed(object.in_cell(tables.cell)).is_none() =>
@@ -169,6 +171,7 @@ pub(crate) fn wanted_extents(
     tables.rows.collect(&key::install::wants(source), &from.unwrap_or_default(), limit, read)
 }
 
+/// Continues to check that each wanted extent is staged or omitted. Gives `WouldBlock` at one that is neither.
 pub(super) fn check_extents(run: &mut Run<'_>) -> Progress {
     run.each(&key::install::wants(run.source), |run, key, value| {
         let Want(wanted) = decode(key, value);
@@ -177,6 +180,8 @@ pub(super) fn check_extents(run: &mut Run<'_>) -> Progress {
     })
 }
 
+/// Continues to check that each name lies in a directory and leads to an object of its type. Both must be staged, or,
+/// unless the round is full, exist already.
 pub(super) fn check_names(run: &mut Run<'_>) -> Progress {
     // An empty full round would delete everything.
     if run.round.is_full() && staged_object(run.tables, run.source, ObjectId::ROOT).is_none() {

@@ -39,7 +39,7 @@ impl Extended {
 
     fn of(tables: &Tables, inode: InodeId, row: &InodeRow) -> Self {
         let acl =
-            |kind: AclKind| row.flags.has(kind.flag()).then(|| tables.rows.get(&key::acl(inode, kind)))?;
+            |kind: AclKind| if row.flags.has(kind.flag()) { tables.rows.get(&key::acl(inode, kind)) } else { None };
         let class = row.class;
         let restrictions = row.flags.restrictions();
         Self { class, restrictions, acls: ACL_KINDS.map(acl), xattrs: xattrs_of(tables, inode, row) }
@@ -101,6 +101,7 @@ pub(crate) fn apply_attributes(tables: &mut Tables, inode: InodeId, attributes: 
     let Some(mut row) = tables.inode(inode) else { return };
     let old = Extended::of(tables, inode, &row);
     let Attributes { mode, uid, gid, mtime, .. } = *attributes;
+    // `new` is `None` if the extended part is unchanged or malformed.
     let new = Extended::decode(&attributes.extended).ok().filter(|new| *new != old);
     if new.is_none() && (row.mode, row.uid, row.gid, row.mtime) == (mode, uid, gid, mtime) {
         return;
@@ -127,6 +128,7 @@ fn set_extended(tables: &mut Tables, inode: InodeId, row: &mut InodeRow, old: &E
     }
     row.flags = row.flags.with(InodeFlags::RESTRICTIONS, false) | new.restrictions;
     for (kind, acl) in ACL_KINDS.into_iter().zip(new.acls) {
+        // Only a directory can have a default ACL.
         let acl = if kind == AclKind::Access || row.is_dir() { acl } else { None };
         let had_acl = row.flags.has(kind.flag());
         row.flags = row.flags.with(kind.flag(), acl.is_some());

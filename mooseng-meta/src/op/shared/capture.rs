@@ -1,4 +1,7 @@
 //! Turns the [journal](Journal) of a client's command into changes of the map.
+//!
+//! The *map* is the replicated state of a shared directory: for each path, its concurrent versions. A *dot* identifies
+//! one change.
 
 use mooseng_types::{FileKind, FileName, FormatVersion, InodeId};
 
@@ -75,7 +78,8 @@ fn record_directory(tables: &mut Tables, inode: InodeId, row: &InodeRow, is_time
     let mut path = tables.path_table().path_row(&key);
     let new = attributes_of(tables, inode, row);
     let differs = |old: &Attributes| Attributes { mtime: new.mtime, ..old.clone() } != new;
-    if !is_time_set && !path.entry.directory_attributes().is_none_or(differs) {
+    let is_changed = is_time_set || path.entry.directory_attributes().is_none_or(differs);
+    if !is_changed {
         return;
     }
     if path.entry.has_directory() {
@@ -98,12 +102,15 @@ struct Descendant {
 
 /// Removes all former targets before it adds the new ones, which covers every mode of a rename.
 fn record_names(tables: &mut Tables, names: &[ChangedName]) {
+    // `emptied` has the paths of the objects whose names now lead nowhere.
     let is_emptied = |name: &&ChangedName| tables.dentry(name.directory, &name.name).is_none();
     let emptied: Vec<_> = names
         .iter()
         .filter(is_emptied)
         .filter_map(|name| tables.path_table().path_of(name.before?))
         .collect();
+    // Before format version 20, everything below a renamed directory gets its new path in this command, and is
+    // collected here. Later versions schedule that work for further steps.
     let mut moved = Vec::new();
     let mut has_scheduled = false;
     for inode in names

@@ -128,6 +128,7 @@ fn find_or_make(
     }
     // This fails before a file is renamed if no inode number is left for the directory.
     tables.cells().own_inode(tables.counters.next_inode)?;
+    // A file that has the directory's name makes way, and becomes a conflict file.
     if let Some(file) = path.files.iter_mut().find(|file| Some(file.inode) == named) {
         let visible = path.entry.visible(&key.name, true).files;
         let wanted = visible.into_iter().find(|shown| shown.version.dot == file.dot).map(|shown| shown.name);

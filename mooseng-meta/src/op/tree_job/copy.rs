@@ -1,4 +1,7 @@
 //! Makes the copy of one object, for a clone or a restore.
+//!
+//! A *stage* is a copy that takes several steps, and is built under the job's temporary name until it is complete. A
+//! *frame* is one level of the job's walk: a source and its target.
 
 use mooseng_types::permission::SET_GID;
 use mooseng_types::quota::Account;
@@ -105,6 +108,7 @@ impl Walk<'_> {
         {
             self.tables.rows.put(&key::target(inode), target);
         }
+        // Each KiB of inline data costs one unit more.
         self.spend(CHANGE_COST + (inline_bytes >> 10) as usize);
         self.job.objects += 1;
         Ok(Dentry { inode, kind: row.kind })
@@ -125,7 +129,8 @@ impl Walk<'_> {
         self.drop_entry(place, Disposal::Trash);
     }
 
-    /// Copies anything but a directory. It replaces what has its name.
+    /// Copies anything but a directory. It replaces what has its name. For a file with too many chunks, it returns the
+    /// frame in which later steps fill the copy.
     pub(super) fn copy_leaf(&mut self, place: Place<'_>, original: Original) -> Visited {
         let has_data = original.row.is_file() && original.row.size > 0;
         let mut chunks = Vec::new();
@@ -146,7 +151,8 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    /// A job never waits for the writer of a live source. Its client then copies the bytes.
+    /// Refuses a live source if one of these chunks has a write lease. A job never waits for a writer: on `ENOTSUP`,
+    /// its client copies the bytes itself.
     fn check_idle(
         &self,
         source: InodeId,

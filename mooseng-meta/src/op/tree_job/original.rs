@@ -28,7 +28,8 @@ pub(super) struct Original {
     acls: [Option<Bytes>; 2],
 }
 
-/// Returns the mark that describes an object.
+/// Returns an object's *mark*: the value of an extended attribute that holds its inode number, size and modification
+/// time. A later job can tell from it that a copy has not changed.
 pub(super) fn mark_for(inode: InodeId, row: &InodeRow) -> Vec<u8> {
     let (seconds, nanoseconds) = row.mtime.timespec();
     mark::value(inode.raw(), if row.is_file() { row.size } else { 0 }, (seconds, nanoseconds.into()))
@@ -51,6 +52,7 @@ impl Original {
             let read =
                 |key: &[u8], value: &[u8]| (key[prefix.len()..].to_vec(), Bytes::copy_from_slice(value));
             xattrs.extend(tables.rows.collect(&prefix, &[], usize::MAX, read));
+            // A snapshot does not show a file's capabilities, so they are read from its stored row.
             let hidden = in_snapshot.and_then(|(number, original)| {
                 tables.rows.get_in(number, &key::xattr(original, CAPABILITIES))
             });
@@ -84,7 +86,8 @@ impl Original {
         // With a umask, the clone gets the attributes of a newly created object.
         if let Some(umask) = style.umask {
             let is_link = row.kind == mooseng_types::FileKind::Symlink;
-            row.mode &= 0o777 & if is_link { u16::MAX } else { !umask };
+            let kept_bits = if is_link { 0o777 } else { 0o777 & !umask };
+            row.mode &= kept_bits;
             row.uid = user.uid;
             row.gid = gid;
             row.atime = stamp;

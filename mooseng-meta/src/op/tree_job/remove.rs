@@ -1,4 +1,7 @@
 //! The visits that remove a tree: for a removal, for what a restore prunes, and for an incomplete copy.
+//!
+//! A *mark* is an extended attribute that describes an object as it was copied. The object is *intact* while it matches
+//! its mark. A *stage* is an incomplete copy under a job's temporary name.
 
 use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::snapshot::mark;
@@ -15,7 +18,7 @@ use crate::tables::Tables;
 use crate::tree_job::{Frame, FrameKind, Phase, Scope, Task};
 
 impl Walk<'_> {
-    /// Returns the scope of a removal that a user has asked for.
+    /// Returns the scope of a removal that a user has asked for, or `None` if the job is a clone or a restore.
     fn scope(&self) -> Option<Scope> {
         if let Task::Remove { scope, .. } = self.job.wanted.task { Some(scope) } else { None }
     }
@@ -46,14 +49,15 @@ impl Walk<'_> {
         self.mark(inode, row).is_some_and(|value| value == mark_for(inode, row))
     }
 
-    /// Changes the entries of a directory. A job that makes or removes marked objects keeps the marks inside its tree.
+    /// Changes the entries of a directory, which would invalidate its mark. A job that makes or removes marked objects
+    /// therefore renews the mark of an intact directory inside its tree.
     pub(super) fn keeping_mark(&mut self, directory: InodeId, change: impl FnOnce(&mut Tables)) {
-        let applies = self.style().marks || self.scope().is_some_and(|scope| scope != Scope::All);
-        let keeps = applies
+        let uses_marks = self.style().marks || self.scope().is_some_and(|scope| scope != Scope::All);
+        let renews_mark = uses_marks
             && directory != self.job.wanted.directory
             && self.tables.inode(directory).is_some_and(|row| self.is_intact(directory, &row));
         change(self.tables);
-        if keeps && let Some(row) = self.tables.inode(directory) {
+        if renews_mark && let Some(row) = self.tables.inode(directory) {
             let mark_key = key::xattr(directory, mark::NAME.as_bytes());
             self.tables.rows.put(&mark_key, mark_for(directory, &row).into());
         }
@@ -80,8 +84,10 @@ impl Walk<'_> {
         }
         let user = &self.job.wanted.user;
         let is_meant = match self.job.phase {
-            // The owner of a stage can move other objects into it.
+            // The owner of a stage can move other objects into it. So only those go that the job can have created: they
+            // are no older than the job, and belong to its user unless that user is privileged.
             Phase::Discard => row.btime >= self.job.started && (user.is_privileged || row.uid == user.uid),
+            // A restore removes only what its safety snapshot has.
             _ => self.is_kept_safe(Place { dir: parent.target, name: &entry.name }, entry.inode),
         };
         let unrestricted = InodeRow { flags: row.flags.with(InodeFlags::RESTRICTIONS, false), ..*row };
@@ -108,6 +114,7 @@ impl Walk<'_> {
     pub(super) fn remove_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
         let row = self.tables.need(entry.inode)?;
         self.spend(2);
+        // This phase removes nothing. It only fails at the first entry that could not be removed.
         if self.job.phase == Phase::Check {
             self.check_removal(frame, entry, &row)?;
             if !entry.is_dir() {
@@ -155,8 +162,8 @@ impl Walk<'_> {
     /// Removes an entry. Only stages and marked objects bypass the trash.
     fn remove(&mut self, parent: &Frame, entry: &Entry, row: &InodeRow) -> Result<(), FsError> {
         self.check_removal(parent, entry, row)?;
-        let is_kept = self.scope() == Some(Scope::All) || self.job.phase == Phase::Prune;
-        let disposal = if is_kept { Disposal::Trash } else { Disposal::Delete };
+        let goes_to_trash = self.scope() == Some(Scope::All) || self.job.phase == Phase::Prune;
+        let disposal = if goes_to_trash { Disposal::Trash } else { Disposal::Delete };
         self.drop_entry(Place { dir: parent.target, name: &entry.name }, disposal);
         if self.scope().is_some() {
             self.job.objects += 1;

@@ -56,7 +56,8 @@ impl Walk<'_> {
     /// moved in later can appear to.
     fn in_snapshot(&self, inode: InodeId) -> Option<InodeId> {
         let source = self.job.wanted.task.source()?;
-        let shown = self.tables.rows.trees.snapshots.get(&self.original(source).ok()?.0)?.shown(inode)?;
+        let (number, _) = self.original(source).ok()?;
+        let shown = self.tables.rows.trees.snapshots.get(&number)?.shown(inode)?;
         self.tables.trees().is_within(source, shown, &mut self.in_snapshot.borrow_mut()).then_some(shown)
     }
 
@@ -77,9 +78,12 @@ impl Walk<'_> {
     /// was moved in.
     pub(super) fn is_kept_safe(&self, place: Place<'_>, inode: InodeId) -> bool {
         let kept = self.in_safety(place.dir).and_then(|directory| self.tables.dentry(directory, place.name));
-        kept.is_some_and(|dentry| Some(dentry.inode) == self.in_safety(inode))
-            || self.tables.inode(inode).is_some_and(|row| row.is_dir())
+        // A directory gets the state `Name` only after it has passed this test, and may have been moved aside since.
+        let is_noted_directory = || {
+            self.tables.inode(inode).is_some_and(|row| row.is_dir())
                 && matches!(self.object_state(inode), Some(ObjectState::Name(_)))
+        };
+        kept.is_some_and(|dentry| Some(dentry.inode) == self.in_safety(inode)) || is_noted_directory()
     }
 
     /// Whether a live object has a name in the restored tree.
@@ -127,6 +131,8 @@ impl Walk<'_> {
             // Only a directory that `find_changes` has noted needs a visit.
             return Ok(self.object_state(shown).map(|_| enter(shown)));
         }
+        // The snapshot lacks this directory. If it has another of the same name, whose original has left the tree, this
+        // one will take that one's contents.
         let predecessor = match wanted {
             Some(dentry) if !self.is_in_tree(self.original(dentry.inode)?.1) => dentry.inode,
             _ => return Ok(Some(enter(entry.inode))),
@@ -179,7 +185,7 @@ impl Walk<'_> {
         }
         self.spend(CHANGE_COST);
         let may_link = self.tables.inode(original).is_some_and(|row| (1..LINKS_MAX).contains(&row.nlink));
-        let is_in_tree = is_here || may_link && self.is_in_tree(original);
+        let is_in_tree = is_here || (may_link && self.is_in_tree(original));
         let is_usable = is_in_tree
             && Original::read(self.tables, original)?.is_like(&Original::read(self.tables, shown)?);
         Ok(is_usable.then_some(original))
@@ -234,6 +240,8 @@ impl Walk<'_> {
         }
         let renamed = self.renamed(original, place.dir);
         let is_new = |inode: &InodeId| self.in_snapshot(*inode).is_none();
+        // If the original cannot be moved back, a directory that has its name and that the snapshot lacks takes its
+        // place.
         if let Some(successor) = directory.filter(|directory| renamed.is_none() && is_new(directory)) {
             self.restore_quota((number, original), successor);
             return Ok(Some(enter(successor)));
@@ -264,6 +272,8 @@ impl Walk<'_> {
         }
     }
 
+    /// Removes a live entry that the snapshot lacks. For a directory that both have, it returns a frame if their
+    /// contents may differ.
     pub(super) fn prune_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
         let wanted = (frame.kind == FrameKind::Existing)
             .then(|| self.tables.dentry(frame.source, &entry.name))

@@ -25,6 +25,9 @@ pub(super) struct Batch {
     pub(super) next: Option<(Pass, Vec<u8>)>,
 }
 
+/// Returns the paths of the next step: first those that the round has queued, and for a full round then the local paths
+/// that it omits. Each scan reads more rows than the budget allows, so that the first one left over tells where to
+/// resume.
 pub(super) fn next(tables: &Tables, remote: &Remote, round: &InboundRound, mut budget: usize) -> Batch {
     let mut paths = Vec::new();
     let mut from = &round.resume[..];
@@ -77,6 +80,8 @@ pub(crate) fn touched_by_next(tables: &Tables, source: CellId, budget: usize) ->
     else {
         return Vec::new();
     };
+    // The search starts at the paths that the step changes. It follows each reused inode to its present path, and each
+    // path to a directory that may appear or disappear with it.
     let mut pending: Vec<_> =
         next(tables, &remote, &round, budget).paths.into_iter().map(|(key, _)| key).collect();
     pending.retain(|key| {
@@ -87,7 +92,8 @@ pub(crate) fn touched_by_next(tables: &Tables, source: CellId, budget: usize) ->
     let mut visited = BTreeSet::new();
     let mut parents = BTreeSet::new();
     while let Some(key) = pending.pop() {
-        if !visited.insert(key.clone()) {
+        let is_first_visit = visited.insert(key.clone());
+        if !is_first_visit {
             continue;
         }
         inodes.extend(tables.path_table().path_row(&key).inodes());
@@ -96,7 +102,8 @@ pub(crate) fn touched_by_next(tables: &Tables, source: CellId, budget: usize) ->
             inodes.insert(inode);
             pending.extend(tables.path_table().path_of(inode));
         }
-        if !parents.insert(key.parent) {
+        let is_new_parent = parents.insert(key.parent);
+        if !is_new_parent {
             continue;
         }
         let Some(parent) = remote.parent(tables, &key) else { continue };

@@ -29,7 +29,8 @@ impl Content {
         let Record::Object(record) = tables.row(&key::install::object_record(source, count, 0))? else {
             return None;
         };
-        // A scan costs many times as much as a read, and most files are small.
+        // A scan costs many times as much as a read, and most files are small. So a row tells whether there are
+        // extents, and without any the scan gets the limit 0.
         let has_extents = tables.rows.get(&key::install::needed(source, count)) == Some(HAS_EXTENTS);
         let prefix = key::install::object(source, count);
         let first = key::install::object_record(source, count, 1);
@@ -47,12 +48,15 @@ impl Content {
         self.extents.iter().map(move |extent| wanted(inode, self.record.class, extent))
     }
 
+    /// Returns a hash by which a local inode with this content is found. A match must be confirmed with `is_held_by`.
     pub(super) fn fingerprint(&self, cell: CellId) -> u64 {
         let data = self.record.inline.as_ref().or(self.record.target.as_ref());
         fingerprint(&self.record.row(cell), data, self.extents.first().map(|extent| extent.tag))
     }
 
-    /// Whether an inode has exactly this content, and no writer may be changing it.
+    /// Whether an inode has exactly this content, and no writer may be changing it. It must have the same type and
+    /// size, the same inline data or link target, as many chunks as there are extents, and an idle chunk with the bytes
+    /// of each.
     pub(super) fn is_held_by(&self, tables: &Tables, inode: InodeId) -> bool {
         let staged = &self.record;
         let has = |extent: &Extent| {

@@ -34,9 +34,13 @@ enum Holder {
     New(Content),
 }
 
+/// The plan for one path.
 struct Planned {
+    /// Its present row.
     row: PathRow,
+    /// Its entry after the merge.
     merged: Entry,
+    /// The file versions of `merged` that have no inode at this path yet.
     added: Vec<(Dot, Holder)>,
 }
 
@@ -87,7 +91,7 @@ pub(super) fn merge(
     Ok(())
 }
 
-/// Changes nothing, except that it records pending writes.
+/// Plans the group of `first`. It changes nothing, except that `merge_entry` records the edits of leased files.
 fn plan(
     tables: &mut Tables,
     remote: &Remote,
@@ -103,6 +107,7 @@ fn plan(
             continue;
         }
         let (row, merged) = merge_entry(tables, remote, leased, &key);
+        // The path has no row here, and the round brings only a tombstone that this member has already collected.
         let is_collected = row == PathRow::default()
             && merged.is_collectable(&tables.path_table().known_vector())
             && !tables.path_table().has_rows_below(key.path_hash());
@@ -112,6 +117,7 @@ fn plan(
         if drops_omitted(tables, remote, &row, &merged) {
             return Err(Skip::Omitted);
         }
+        // This loop queues the paths above that have no directory yet.
         let mut at = key.clone();
         while !shared::is_root(&at) && tables.path_table().directory_at(at.parent).is_none() {
             at = match remote.parent(tables, &at) {
@@ -120,7 +126,7 @@ fn plan(
                 None => return Err(Skip::NoRecord),
             };
             if is_ancestor && merged.is_tombstone() {
-                // The path below has queued the others.
+                // The path below this one has already queued the further ancestors.
                 break;
             }
             pending.push((at.clone(), true));
@@ -178,6 +184,8 @@ fn merge_entry(
     (row, merged)
 }
 
+/// Decides where a new version gets its inode: a local one with the same content that a merge releases, or else a new
+/// one, whose chunks must all be staged.
 fn find_holder(tables: &Tables, remote: &Remote, key: &PathKey, version: &Version) -> Result<Holder, Skip> {
     let objects = remote.entry(tables, key).map(|record| record.objects).unwrap_or_default();
     let (_, object) = objects.into_iter().find(|(dot, _)| *dot == version.dot).ok_or(Skip::NoRecord)?;
@@ -242,7 +250,9 @@ fn store(tables: &mut Tables, remote: &Remote, key: &PathKey, Planned { mut row,
         }
     }
     let changed = merged.directory_attributes().filter(|new| Some(*new) != row.entry.directory_attributes());
-    if let Some((directory, attributes)) = row.directory.zip(changed) {
+    if let Some(directory) = row.directory
+        && let Some(attributes) = changed
+    {
         apply_attributes(tables, directory, attributes);
     }
     tables.path_table_mut().put_path_row(key, &PathRow { entry: merged, ..row });

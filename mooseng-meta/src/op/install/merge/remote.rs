@@ -12,9 +12,10 @@ use crate::tables::Tables;
 /// The source of a round, as of its cut.
 pub(super) struct Remote {
     pub(super) source: CellId,
-    /// Its known vector.
+    /// Its known vector, which covers the changes that its map reflects.
     pub(super) known: VersionVector,
-    /// Whether it has no entry for the paths that the round omits.
+    /// Whether the round has all entries of the source. A path that it omits then has no entry there, whereas in
+    /// another round it is merely unchanged.
     pub(super) is_full: bool,
     /// The other members whose rounds are in progress.
     pub(super) rivals: Vec<CellId>,

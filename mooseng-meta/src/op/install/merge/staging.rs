@@ -17,6 +17,7 @@ use crate::shared;
 use crate::snapshot::{EntryRecord, ObjectId, Record};
 use crate::tables::Tables;
 
+/// The value of a row that matters only by its existence.
 const PRESENT: Bytes = Bytes::from_static(&[1]);
 /// Stands for several released inodes with one fingerprint. None is reused: an open file could get another's name.
 const AMBIGUOUS: u64 = 0;
@@ -24,7 +25,7 @@ const AMBIGUOUS: u64 = 0;
 /// The object whose records are arriving. It is kept in the round's `resume`.
 #[derive(Clone, Copy, Default)]
 struct Current {
-    /// Its count; 0 before the first object.
+    /// Its count, which is its number within the source cell; 0 before the first object.
     count: u64,
     /// The lowest index that its next extent may have; `u64::MAX` if it is not a file.
     next_index: u64,
@@ -35,7 +36,8 @@ impl Current {
         Self { count: key::number_at(&round.resume, 0), next_index: key::number_at(&round.resume, 8) }
     }
 
-    /// Returns the state after a record that is not the first, or `None` if it cannot come here.
+    /// Returns the state after a record that is not the first, or `None` if it cannot come here. All entries must
+    /// precede the objects. These must ascend by number, and each file is followed by its extents in ascending order.
     fn after(self, record: &Record) -> Option<Self> {
         match record {
             Record::Entry(entry) => (self.count == 0 && is_valid(entry)).then_some(self),
@@ -56,6 +58,7 @@ impl Current {
     }
 }
 
+/// Whether an entry has a permitted path, and lists exactly one object for each version that is not a directory.
 fn is_valid(EntryRecord { key, entry, objects }: &EntryRecord) -> bool {
     let files = entry.versions().iter().filter(|version| !version.is_directory());
     let is_placed = !shared::is_root(key) || (*key == shared::root_key() && objects.is_empty());
@@ -73,6 +76,7 @@ pub(in crate::op::install) fn store(
     is_last: bool,
 ) -> Result<(), FsError> {
     let first = round.position.records;
+    // The first record of a round must be the source's known vector.
     let (known, rest) = match records {
         [known @ Record::Known(_), rest @ ..] if first == 0 => (Some(known), rest),
         [_, ..] if first == 0 => return Err(FsError::Invalid),

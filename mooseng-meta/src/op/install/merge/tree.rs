@@ -1,4 +1,7 @@
 //! Makes the names of the tree follow the map, and deletes tombstones from the map.
+//!
+//! The *map* has the replicated entry of each path, with its concurrent versions. The *tree* is the directory entries
+//! that clients see. A *tombstone* is an entry without versions.
 
 use mooseng_types::{FileName, InodeId};
 
@@ -33,6 +36,7 @@ pub(crate) fn materialize(tables: &mut Tables, key: &PathKey) {
         // A path with a version needs the directories above it, so none of them is removed.
         return;
     }
+    // This loop removes the directories above that have no version of their own and have become empty.
     let mut at = key.clone();
     while let Some(parent) = above(tables, &at) {
         let row = tables.path_table().path_row(&parent);
@@ -74,6 +78,8 @@ fn arrange(tables: &mut Tables, key: &PathKey, gets_child: bool) {
     let Some(parent) = tables.path_table().directory_at(key.parent) else { return };
     let mut row = tables.path_table().path_row(key);
     let visible = row.entry.visible(&key.name, gets_child || is_directory(tables, &row));
+    // The files that need another name, by their position in `row.files`. All lose their old names before any gets a
+    // new one.
     let mut moves = Vec::new();
     for (at, file) in row.files.iter().enumerate() {
         let Some(wanted) = visible.files.iter().find(|shown| shown.version.dot == file.dot) else { continue };
@@ -135,7 +141,8 @@ fn touch(tables: &mut Tables, directory: InodeId) {
     }
 }
 
-/// Deletes a tombstone that `stable` covers and that has no row below it, and then such tombstones above it.
+/// Deletes a tombstone that `stable` covers and that has no row below it, and then such tombstones above it. `stable`
+/// covers the changes that all members know.
 pub(crate) fn collect(tables: &mut Tables, stable: &VersionVector, key: &PathKey) {
     let stable = stable.meet(&tables.path_table().known_vector());
     let mut next = Some(key.clone());
