@@ -82,8 +82,9 @@ impl Plan {
 
     /// Returns the index and term of the entry with which the recovered group starts.
     fn base(&self) -> (u64, u64) {
+        let (last_index, _) = self.last;
         let leap = if self.keeps_members { INDEX_LEAP } else { 1 };
-        (self.last.0 + leap, first_term(self.next_epoch()).max(self.term + 1))
+        (last_index + leap, first_term(self.next_epoch()).max(self.term + 1))
     }
 }
 
@@ -135,7 +136,8 @@ fn read_plan(config: &Config, opened: &Opened, cell: CellId) -> anyhow::Result<P
     };
     let Recovered { hard_state, purged, entries } = recovered;
     let last = entries.last().map_or(*purged, |entry| (entry.index, entry.term));
-    ensure!(last.0 > 0, "{} holds no group of masters: this master never joined one", config.data.display());
+    let (last_index, last_term) = last;
+    ensure!(last_index > 0, "{} holds no group of masters: this master never joined one", config.data.display());
     let mut group = known_group(state, &config.peers);
     for entry in entries.iter().filter(|entry| entry.index > state.applied_index()) {
         if entry.kind != COMMAND {
@@ -144,6 +146,7 @@ fn read_plan(config: &Config, opened: &Opened, cell: CellId) -> anyhow::Result<P
     }
     let left_out = group.members.iter().filter(|member| member.voter && member.id != *id).cloned().collect();
     let mut unapplied = entries.iter().filter(|entry| entry.index > state.applied_index());
+    // The other masters may host other cells if the cluster has any, or an unapplied entry may create one.
     let keeps_members =
         cell == CellId::ROOT && (!state.cell_map().is_empty() || unapplied.any(changes_cells));
     let stamp = entries.iter().rev().find_map(stamp_of);
@@ -158,7 +161,7 @@ fn read_plan(config: &Config, opened: &Opened, cell: CellId) -> anyhow::Result<P
         stamp,
         group,
         left_out,
-        term: hard_state.term.max(last.1),
+        term: hard_state.term.max(last_term),
     })
 }
 
@@ -212,6 +215,7 @@ fn write_new_group(
             state.skip(entry.index);
         }
     }
+    // This master's address is the one in its `peers`, or else the recorded one, or else the one on which it listens.
     let own = config.peers.iter().find(|peer| peer.id == plan.id.number());
     let logged = plan.group.get(plan.id).map(|member| &member.address);
     let member = Member {

@@ -229,6 +229,7 @@ impl Registry {
     ) -> Option<&mut KnownServer> {
         let server = self.servers.get_mut(&id)?;
         // After a partition, the last heartbeat of an abandoned connection may still arrive, followed by its close.
+        // Connection ids increase, so that connection has the lower one.
         if server.is_up(now) && (server.conn > Some(conn) || server.claims.is_rival(conn)) {
             return None;
         }
@@ -393,8 +394,8 @@ impl Registry {
         if best.is_some_and(|(_, in_doubt, ..)| in_doubt) {
             return (self.addresses(chunk, servers, now), 0);
         }
-        let next = (0_u32..).zip(&ranked).find(|(_, (rank, _))| Some(*rank) != best);
-        let nearest = next.map_or(0, |(count, _)| count);
+        let first_worse = (0_u32..).zip(&ranked).find(|(_, (rank, _))| Some(*rank) != best);
+        let nearest = first_worse.map_or(0, |(count, _)| count);
         let address = |(_, id)| Some((id, self.servers.get(&id)?.address.clone()));
         (ranked.into_iter().filter_map(address).collect(), nearest)
     }

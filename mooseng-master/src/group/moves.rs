@@ -1,4 +1,7 @@
 //! Changes of the members' addresses: this master's claim, the claims of others, and what the leader records.
+//!
+//! A master has *moved* if its configured address differs from the one that the membership records. It then sends the
+//! others a *claim* of the new address. They probe that address, and list it in their own claims once it answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,8 +51,8 @@ impl Group {
         }
     }
 
-    /// Whether this master has moved, and the others do not route to it yet. It may be a copy of a master that still
-    /// runs at the old address.
+    /// Whether this master has moved, and the others do not route to it yet: it has had no leader since. It may be a
+    /// copy of a master that still runs at the old address.
     pub(crate) fn awaits_move(&self) -> bool {
         self.routes.has_moved(&self.config)
             && !self.routes.has_taken_part
@@ -72,6 +75,7 @@ impl AddressHandler<'_> {
         if self.state.cell() != CellId::ROOT {
             return;
         }
+        // The flag is set once the moved master has a leader, and is cleared when its new address is recorded.
         self.routes.has_taken_part = self.routes.has_moved(self.config)
             && (self.routes.has_taken_part || has_leader(self.node, self.is_removed));
         let applied = (self.members.epoch, self.state.applied_index());
@@ -154,13 +158,16 @@ fn has_leader(node: &Node, is_removed: bool) -> bool {
 
 /// Returns a member whose address the leader should record, with that address. Other cells follow the `root` group.
 pub(super) fn next_move(group: &Group, root: Option<&Group>) -> Option<Member> {
+    // This master's own move is recorded only after another has reached it there, because the address might resolve on
+    // one machine only. The only voter needs no such confirmation.
     let is_only_voter =
         group.members.members.iter().all(|member| !member.voter || member.id == group.config.id);
-    let moves = group.routes.has_moved(&group.config) && (group.routes.is_confirmed || is_only_voter);
+    let may_record_own = group.routes.has_moved(&group.config) && (group.routes.is_confirmed || is_only_voter);
     group.state.membership().members.iter().find_map(|member| {
         let address = match root {
             Some(root) => &root.members.get(member.id)?.address,
-            None if member.id == group.config.id => moves.then_some(&group.config.address)?,
+            None if member.id == group.config.id && may_record_own => &group.config.address,
+            None if member.id == group.config.id => return None,
             None => group.routes.accepted(member.id, group.node.matched(member.id))?,
         };
         (*address != member.address).then(|| Member { address: address.clone(), ..member.clone() })

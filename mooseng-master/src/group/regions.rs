@@ -19,7 +19,8 @@ pub(super) struct Regional {
     placement: LeaderPlacement,
     /// In other groups than the root's: the root group's round-trip time.
     inherited_rtt: Duration,
-    /// Whether this master may ever have run with timers for a WAN, as of its start.
+    /// Whether, judging at its start, this master may ever have used the longer timers for masters in different
+    /// regions. Its promises from before the restart may then be longer than local timers suggest.
     pub(super) was_stretched: bool,
 }
 
@@ -112,6 +113,7 @@ impl Group {
             let batch = PeerMessages { probe, epoch: self.members.epoch, ..PeerMessages::of(self.cell()) };
             self.effects.push(Effect::Send(member.id, batch));
         }
+        // The remaining work is for a leader that holds its lease.
         if self.must_serve_reads(now.mono).is_err() {
             return self.regional.placement.reset();
         }
@@ -131,7 +133,8 @@ impl RegionHandler<'_> {
         self.regional.manager.set_disk_space(space);
     }
 
-    /// Lets every promise expire that this master can have made before its restart.
+    /// Keeps this master out of elections until every promise has expired that it can have made before its restart. A
+    /// promise is the time for which a voter helps elect no other leader (`raft/node/lease.rs`).
     pub(super) fn outwait_promises(&mut self) {
         self.node.extend_silence(raft_multiregion::longest_promise(local_timers(self.config)));
     }
@@ -148,11 +151,11 @@ impl RegionHandler<'_> {
         }
         let regions = self.state.regions();
         // A master that has left the group gets the empty region.
-        let left = regions.masters.keys().filter(|number| self.members.by_number(**number).is_none());
+        let departed = regions.masters.keys().filter(|number| self.members.by_number(**number).is_none());
         let stated = self.members.members.iter().filter_map(|member| {
             Some((member.id.number(), self.regional.manager.stated_region(member.id.number(), now)?))
         });
-        let mut wanted = left.map(|number| (*number, "")).chain(stated);
+        let mut wanted = departed.map(|number| (*number, "")).chain(stated);
         let (number, region) = wanted.find(|(number, region)| regions.of_master(*number) != *region)?;
         Some(RegionCommand::PlaceMaster { number, region: region.into() })
     }

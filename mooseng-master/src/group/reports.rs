@@ -160,7 +160,8 @@ impl CellReports {
             && base.is_some_and(|base| self.can_read(cell, (source.cell(), base.raw()), now))
     }
 
-    /// Whether one fresh report shows both that `cell` has installed a snapshot, and that it lacks no data.
+    /// Whether one fresh report shows both that `cell` has installed this snapshot of `source` or a later one, and that
+    /// it lacks no data.
     pub(crate) fn can_read(&self, cell: CellId, (source, snapshot): (CellId, u64), now: Duration) -> bool {
         self.fresh(cell, now).is_some_and(|report| {
             report.sources.iter().any(|status| installed_snapshot(status, source) >= Some(snapshot))
@@ -168,8 +169,9 @@ impl CellReports {
         })
     }
 
-    /// Returns the greatest role of a junction in the map or in any report, however old; `None` if it is shared. A role
-    /// whose primary is not in the map does not count.
+    /// Returns the role that is in force for a junction: the greatest in the map or in any report, however old. A role
+    /// names the junction's primary, and does not count if that cell is not in the map. Returns `None` for a shared
+    /// directory, which has no primary.
     #[must_use]
     pub fn greatest_role(&self, map: &CellMap, junction: &Junction) -> Option<Role> {
         let reported = map

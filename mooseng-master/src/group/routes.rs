@@ -97,11 +97,14 @@ impl Routes {
         };
         let is_new = route.claim.as_ref().is_none_or(|(known, _)| known.address != claim.address);
         route.claim = Some((claim, now));
-        route.is_reached &= !is_new;
+        if is_new {
+            route.is_reached = false;
+        }
         is_new
     }
 
-    /// Returns the claimed addresses at which their members have answered, or else those at which they have not.
+    /// Returns the claimed addresses at which their members have answered if `is_reached`, and otherwise the other
+    /// ones.
     pub(super) fn claims(&self, is_reached: bool) -> impl Iterator<Item = (MasterId, String)> {
         let routes = self.members.iter().filter(move |(_, route)| route.is_reached == is_reached);
         routes.filter_map(|(id, route)| Some((*id, route.claim.as_ref()?.0.address.clone())))
@@ -114,7 +117,9 @@ impl Routes {
         }
     }
 
-    /// Returns the address that the leader may record for a member that has acknowledged the entry `matched`.
+    /// Returns the claimed address of a member if the leader may record it. The member must have answered there. It
+    /// must also either hear from the leader already, or have failed at its old address and have the log up to
+    /// `matched`, the last entry that it has acknowledged.
     pub(super) fn accepted(&self, id: MasterId, matched: u64) -> Option<&String> {
         let route = self.members.get(&id).filter(|route| route.is_reached)?;
         let (claim, _) = route.claim.as_ref()?;
@@ -138,8 +143,8 @@ impl Routes {
         has_changed
     }
 
-    /// Tries another address of each member that has not answered for `patience`, where that is allowed. Returns whether
-    /// an address has changed.
+    /// Tries another address of each member that has not answered for `patience`: the one that the member claims or, if
+    /// this master `has_moved`, the one in its configuration. Returns whether an address has changed.
     pub(super) fn search(
         &mut self,
         own: &GroupConfig,
@@ -151,11 +156,13 @@ impl Routes {
             route.claim.take_if(|(_, at)| now >= *at + CLAIM_EXPIRY);
             if self.connected.get(&id.number()) == Some(route.detour.as_ref().unwrap_or(&route.recorded)) {
                 route.since = now;
+                // The dialled address works. If it is a detour, the recorded one still counts as vacant.
                 route.is_vacant = route.detour.is_some();
             }
             route.is_vacant |= now >= route.since + patience;
         }
         let voters = || self.members.values().filter(|route| route.is_voter);
+        // A voter has left its place only if its recorded address has failed and it claims another.
         let in_place = voters().filter(|route| !route.is_vacant || route.claim.is_none()).count();
         // Claims are followed only if this master has moved, or no majority of the voters is in place. Otherwise the
         // voters that have not moved can record the moves.

@@ -48,10 +48,13 @@ pub(super) struct Storage {
     pub(super) is_storeless: bool,
     impaired: BTreeMap<MasterId, Impairment>,
     rebuilds: BTreeMap<MasterId, Rebuild>,
+    /// The earliest time at which any member is sent the next snapshot.
     next_rebuild: Duration,
     /// As leader: since when each voter has not replied.
     silent_since: BTreeMap<MasterId, Duration>,
+    /// Whether a commit needs a voter whose disk is full.
     is_full: bool,
+    /// When this leader hands over; `None` unless a voter with better storage is available.
     hand_over_at: Option<Duration>,
 }
 
@@ -100,6 +103,7 @@ impl Storage {
         let is_absent =
             |id: MasterId| silent_since.get(&id).is_some_and(|since| now >= *since + ABSENT_AFTER);
         let with_space = voters().filter(|id| !lacks_space(*id) && !is_absent(*id));
+        // A full voter is needed if those that are present and have space are no majority.
         *is_full = voters().any(lacks_space) && 2 * with_space.count() <= voters().count();
     }
 
@@ -174,7 +178,8 @@ impl StorageView<'_> {
         self.storage.is_storeless || self.storage.is_damaged(self.config.id)
     }
 
-    /// Whether this master can restart with its log and the store of this snapshot.
+    /// Whether this master can restart with its log and the store of this snapshot. The snapshot must be for this
+    /// master and from no earlier term, and must include the purged entries and the last membership change.
     pub(crate) fn can_restart_from(&self, snapshot: &Message) -> bool {
         snapshot.to == self.config.id.raw()
             && snapshot.term >= self.node.term()
@@ -200,7 +205,8 @@ impl StorageView<'_> {
         self.node.has_caught_up(voter) && !self.storage.is_damaged(voter)
     }
 
-    /// Whether this master follows a leader, and would store an entry at once. If it lacks entries, they do not arrive.
+    /// Whether this master follows a leader, and would store an entry at once. If it lacks entries nonetheless, the
+    /// cause is that they do not arrive.
     pub(crate) fn awaits_entries(&self) -> bool {
         self.node.role() == Role::Follower
             && self.node.leader().is_some()

@@ -1,4 +1,7 @@
 //! Checks accesses to inodes for conflicts with other sessions' buffer rights, and grants rights where there is none.
+//!
+//! A buffer right (a delegation) is *inherited* if an earlier leader granted it. This leader has no record of those, so
+//! an access that may conflict with one waits until the sessions have given up their old leases, or those have expired.
 
 use std::time::Duration;
 
@@ -83,7 +86,8 @@ impl<'a> Access<'a> {
         leased
     }
 
-    /// Like [`Access::object`], for a listing, which must not wait for chunkservers that are down.
+    /// Like [`Access::object`], for a listing, which must not wait for chunkservers that are down. A file whose length
+    /// cannot be recovered from them is therefore skipped, and gets no lease.
     pub(crate) fn listed(&mut self, attr: &Attributes) -> bool {
         !self.leases.tails.is_stalled(attr.inode) && self.object(attr)
     }
@@ -100,14 +104,9 @@ impl<'a> Access<'a> {
             }
             _ => Rights::NONE,
         };
+        let is_delegable = || attr.nlink > 0 && !self.state.cells().is_read_only() && !attr.is_in_snapshot();
         let delegated = match self.by {
-            Some(by)
-                if delegate
-                    && leased
-                    && attr.nlink > 0
-                    && !self.state.cells().is_read_only()
-                    && !attr.is_in_snapshot() =>
-            {
+            Some(by) if delegate && leased && is_delegable() => {
                 self.leases.delegate(by, attr.inode, wanted, self.now.mono)
             }
             _ => Rights::NONE,
@@ -129,7 +128,10 @@ impl<'a> Access<'a> {
         }
         self.leases.tails.check(self.state, inode, self.by, &mut self.waits);
         let grant = if kind == FileKind::File { LeaseTable::grant_file } else { LeaseTable::grant };
-        !self.must_wait() && self.by.is_some_and(|by| grant(self.leases, by, inode, self.now.mono))
+        match self.by {
+            Some(by) if !self.must_wait() => grant(self.leases, by, inode, self.now.mono),
+            _ => false,
+        }
     }
 
     /// Whether other sessions may have buffered changes, so that the stored state must not be returned.
@@ -212,18 +214,20 @@ impl LeaseTable {
         copies_of: impl Fn(ChunkId) -> Vec<(ServerId, CopyStatus)>,
         now: Duration,
     ) -> Vec<(TailId, TailStep)> {
+        // The tails are moved out for the call, because its callback borrows the whole table.
         let mut tails = std::mem::take(&mut self.tails);
         let steps = tails.poll(state, copies_of, |inode| self.recall_all(&[inode], now), now);
         self.tails = tails;
         steps
     }
 
-    /// Records that a directory is being returned to a client without a read lease.
+    /// Records that a directory is being returned to a client without a read lease, which pauses its delegation.
     pub(crate) fn record_directory_access(&mut self, directory: InodeId, now: Duration) {
         self.directory_backoff.extend(directory, now);
     }
 
-    /// Records that a file is being returned to a client without a read lease.
+    /// Records that a file is being returned to a client without a read lease, which pauses the delegation of its
+    /// attributes.
     pub(crate) fn record_file_access(&mut self, file: InodeId, now: Duration) {
         self.file_backoff.extend(file, now);
     }

@@ -47,6 +47,7 @@ impl Delegations {
         let live = indexes
             .filter_map(|index| index.by_inode.get(&inode))
             .filter(|delegation| now < delegation.until);
+        // Only one session may buffer changes of an inode, so the two kinds have the same holder.
         live.map(|delegation| (delegation.session, delegation.rights))
             .reduce(|(session, rights), (_, more)| (session, rights | more))
     }
@@ -55,10 +56,10 @@ impl Delegations {
     pub(super) fn count_by_session(&self, now: Duration) -> BTreeMap<SessionId, u64> {
         let has_content =
             |inode| self.content.by_inode.get(inode).is_some_and(|delegation| now < delegation.until);
-        let others = self.attributes.by_inode.iter().filter(|(inode, _)| !has_content(*inode));
+        let attributes_only = self.attributes.by_inode.iter().filter(|(inode, _)| !has_content(*inode));
         let mut counts = BTreeMap::new();
         for (_, delegation) in
-            self.content.by_inode.iter().chain(others).filter(|(_, delegation)| now < delegation.until)
+            self.content.by_inode.iter().chain(attributes_only).filter(|(_, delegation)| now < delegation.until)
         {
             *counts.entry(delegation.session).or_default() += 1;
         }

@@ -79,6 +79,7 @@ impl LeaseTable {
         if is_paused {
             return false;
         }
+        // An entry from an earlier epoch is stale, and is reused for the new lease.
         match own {
             Some((_, epoch)) => *epoch = client.epoch,
             None => self.holders.entry(inode).or_default().push((session, client.epoch)),
@@ -109,11 +110,11 @@ impl LeaseTable {
             _ => return Rights::NONE,
         };
         let delegation = Delegation { session, rights: right, until };
-        right.when(
-            !is_refused
-                && self.is_alone(session, inode, now)
-                && self.delegations.insert(inode, delegation, limit, now),
-        )
+        if is_refused || !self.is_alone(session, inode, now) {
+            return Rights::NONE;
+        }
+        let is_recorded = self.delegations.insert(inode, delegation, limit, now);
+        right.when(is_recorded)
     }
 
     /// Whether this session has a valid read lease on the object, and no other may have it cached.
@@ -121,6 +122,8 @@ impl LeaseTable {
         let is_valid = |(holder, epoch): &(SessionId, u64)| {
             self.clients.get(holder).is_some_and(|client| client.epoch == *epoch && client.is_live(now))
         };
+        // A session that has yet to acknowledge an invalidation may still use its cache. Of the listed holders, this
+        // session's entry must be valid, and every other one stale.
         self.unacknowledged(inode, now).next().is_none()
             && self.holders.get(&inode).is_some_and(|holders| {
                 holders

@@ -16,9 +16,11 @@ impl Validate for LeaseTable {
                 "{session} is awaited after its leases ended"
             );
             for (at, recall) in sample(holder.pending.iter().enumerate()) {
+                // The pending invalidations are numbered consecutively, and end with `holder.last`.
                 let later = (holder.pending.len() - 1 - at) as u64;
                 invariant!(recall.number + later == holder.last, "the invalidations of {session} have a gap");
-                // Otherwise the next change would not wait for it, and the inode could be delegated.
+                // Without its entry in `unacknowledged`, the next change would not wait for the invalidation, and the
+                // inode could be delegated.
                 let indexed = self.unacknowledged.get(&(recall.inode, *session));
                 invariant!(
                     indexed >= Some(&recall.number),

@@ -2,6 +2,9 @@
 //!
 //! After a push, holders keep all other names cached, but the next change must wait for them again. A busy directory is
 //! therefore recalled.
+//!
+//! A *push* is an invalidation that names only what has changed, and leaves the lease in force. A recall ends the
+//! lease.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +21,8 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// The maximum number of holders for a push. With more, each change would wait for too many sessions.
 const HOLDERS_MAX: usize = 8;
 
-/// The same for the ranges of a file. Its readers would ask for the lease again at once.
+/// The maximum number of holders for a push of a file's ranges. It is higher, because after a recall the readers would
+/// ask for the lease again at once.
 const READERS_MAX: usize = 256;
 /// A file up to this size is cheaper to read again than to keep watching.
 const SMALL_BYTES: u64 = 1 << 20;
@@ -62,10 +66,9 @@ impl Written {
         ranges.sort_unstable_by_key(|range| range.start);
         let joined =
             |some: &[Range<u64>]| Some(some.first()?.start..some.iter().map(|range| range.end).max()?);
-        Some(Self {
-            attr,
-            ranges: ranges.chunks(ranges.len().div_ceil(RANGES_MAX).max(1)).filter_map(joined).collect(),
-        })
+        // Each group of neighbours becomes one range that covers them all, which leaves at most `RANGES_MAX`.
+        let group_size = ranges.len().div_ceil(RANGES_MAX).max(1);
+        Some(Self { attr, ranges: ranges.chunks(group_size).filter_map(joined).collect() })
     }
 }
 
@@ -94,8 +97,9 @@ impl Pushes {
         }
         let names = changed.iter().filter(|(directory, _)| *directory == inode);
         let count = self.counts.entry(inode).or_default();
-        *count += names.clone().count();
-        if *count > NAMES_MAX || holders > HOLDERS_MAX || names.clone().next().is_none() {
+        let name_count = names.clone().count();
+        *count += name_count;
+        if *count > NAMES_MAX || holders > HOLDERS_MAX || name_count == 0 {
             return Part::Whole;
         }
         Part::Names(names.map(|(_, name)| name.clone()).collect())

@@ -30,7 +30,9 @@ impl LeaseTable {
         for &inode in inodes {
             let is_held =
                 |holders: &Vec<(SessionId, u64)>| holders.iter().any(|(holder, _)| Some(*holder) != by);
-            if self.holders.get(&inode).is_some_and(is_held) && notified.insert(inode) {
+            // An inode may be listed twice, and its holders are notified only once.
+            if self.holders.get(&inode).is_some_and(is_held) && !notified.contains(&inode) {
+                notified.insert(inode);
                 self.invalidate_holders(inode, names, &written, by, now);
             }
             // Also wait for sessions that lost their lease to an earlier change and may not know it yet.
@@ -73,7 +75,9 @@ impl LeaseTable {
             }
             is_notified = true;
             self.invalidations += 1;
-            client.leases = client.leases.saturating_sub(is_recalled.into());
+            if is_recalled {
+                client.leases = client.leases.saturating_sub(1);
+            }
             self.unacknowledged.insert((inode, session), client.invalidate(inode, pushed.clone()));
             !is_recalled
         });
@@ -115,7 +119,8 @@ impl LeaseTable {
         let epoch = client.epoch;
         // A recall that is on its way serves this request too.
         let pending = self.unacknowledged.get(&(inode, session)).copied();
-        if let Some(number) = pending.or_else(|| self.recall(session, inode)) {
+        let awaited = if pending.is_some() { pending } else { self.recall(session, inode) };
+        if let Some(number) = awaited {
             waits.add_ack(session, epoch, number);
         }
     }
@@ -202,6 +207,7 @@ impl LeaseTable {
     }
 
     /// Returns the waits for a repeated reply. The first reply may still be waiting, and for which sessions is unknown.
+    /// The repeated one therefore waits for all pending invalidations of the other sessions.
     pub(crate) fn waits_for_retry(&self, by: Option<SessionId>, now: Duration) -> Waits {
         let mut waits = Waits::default();
         let waiting = self
@@ -221,6 +227,7 @@ impl LeaseTable {
 
     /// Iterates over the sessions for which `waits` still waits.
     pub(crate) fn blockers(&self, waits: &Waits, now: Duration) -> impl Iterator<Item = SessionId> {
+        // An invalidation is settled once it has left the session's queue, or the session's epoch has ended or expired.
         let is_acknowledged = move |&(session, epoch, number): &(SessionId, u64, u64)| {
             let client =
                 self.clients.get(&session).filter(|client| client.epoch == epoch && client.is_live(now));
@@ -267,8 +274,8 @@ impl LeaseTable {
         self.acknowledge_retaining(session, epoch, number, &[]);
     }
 
-    /// Records an acknowledgement of all invalidations up to `number`. The session keeps the delegations of the `retained` files, so a
-    /// request for one of them recalls it again and goes on waiting.
+    /// Records an acknowledgement of all invalidations up to `number`. The session keeps the right to buffer the
+    /// content of the `retained` files, so a request for one of them recalls it again and goes on waiting.
     pub(crate) fn acknowledge_retaining(
         &mut self,
         session: SessionId,

@@ -1,4 +1,7 @@
 //! The lease table of a cell, and the lease epochs of its sessions.
+//!
+//! A client increments its *lease epoch* whenever it gives up all its leases, which voids their entries here at once.
+//! It renews the leases of an epoch with a *resume* request. Epoch 0 stands for a session that takes no leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -21,13 +24,16 @@ pub(super) const TOTAL_MAX: usize = 1 << 21;
 const TOTAL_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The objects that one step of a sweep visits.
 const SWEPT_MAX: usize = 4096;
+/// The fewest stale entries for which a sweep begins.
+const STALE_MIN: usize = 1024;
 /// The initial time for which a directory is not leased after a read lease on it was recalled.
 const RECALL_BACKOFF_MS: u64 = 200;
 /// How long a directory is not delegated after another client accessed it, since that client may return soon.
 const ACCESS_BACKOFF_MS: u64 = 1500;
 
-/// Returns the lease epoch of a session that requests epoch `requested` at this cluster format version; 0 means no read leases. A
-/// later leader of an earlier release would not wait for them to expire.
+/// Returns the lease epoch of a session that requests epoch `requested` at this cluster format version. Below the
+/// version that introduced leases it is 0, which allows none: a later leader of an earlier release would not wait for
+/// them to expire.
 pub(crate) fn epoch_at(level: FormatVersion, requested: u64) -> u64 {
     if level >= FormatVersion::LEASES { requested } else { 0 }
 }
@@ -167,6 +173,7 @@ impl LeaseTable {
         now < self.inherited_until && !self.inherited.is_empty()
     }
 
+    /// Whether a session other than `except` may hold leases from an earlier leader.
     pub(super) fn has_inherited(&self, except: SessionId, now: Duration) -> bool {
         self.earlier_holders(except, now).next().is_some()
     }
@@ -199,6 +206,7 @@ impl LeaseTable {
         for count in counts {
             total += count;
             if total > total_max {
+                // The sessions with fewer leases than this one fit within the total. All others must start a new epoch.
                 self.share = Some((count - 1).min(LEASES_MAX));
                 break;
             }
@@ -212,7 +220,7 @@ impl LeaseTable {
 
     /// Drops some stale entries. A sweep begins once they make up half of the table.
     fn sweep(&mut self) {
-        let is_due = self.stale >= 1024 && self.stale >= self.holders.len() / 2;
+        let is_due = self.stale >= STALE_MIN && self.stale >= self.holders.len() / 2;
         if is_due && self.sweep_from.is_none() {
             self.stale = 0;
             self.sweep_from = Some(InodeId::from_raw(0));

@@ -1,4 +1,8 @@
 //! Recovers the lengths of open tails from their copies (docs/design/synced-appends.md).
+//!
+//! While a file has an *open tail*, its writer syncs appends without committing them, so only the copies of the last
+//! chunk know the file's length. A recovery recalls the writer's delegation, asks the copies for their lengths, and
+//! closes the tail by committing one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -150,6 +154,8 @@ impl Tails {
         }
         for (chunk, row) in chunks.iter().filter_map(|chunk| Some((*chunk, state.chunk(*chunk)?))) {
             let tail = state.session_table().tails().get(&row.inode);
+            // A tail is identified by the log entry that opened it. Those before the file's current one are closed, and
+            // all are if the file has none.
             let closed = (row.inode, 0)..(row.inode, tail.map_or(u64::MAX, |tail| tail.opened));
             self.recoveries.extract_if(closed, |_, _| true).for_each(drop);
             if row.lease.is_none() && tail.is_some_and(|tail| tail.chunk == chunk) {
@@ -213,13 +219,15 @@ impl Tails {
         now: Duration,
     ) -> Vec<(TailId, TailStep)> {
         let mut steps = Vec::new();
-        if now >= self.next_sweep.0 {
-            let (_, old) = std::mem::replace(&mut self.next_sweep, (now + AGE_MAX, state.applied_index()));
+        let (sweep_at, old) = self.next_sweep;
+        if now >= sweep_at {
+            self.next_sweep = (now + AGE_MAX, state.applied_index());
             for (inode, _) in state.session_table().tails().iter().filter(|(_, tail)| tail.opened <= old) {
                 self.recover(state, *inode);
             }
         }
         self.recoveries.retain(|&(inode, opened), recovery| {
+            // The recovery ends once its tail is no longer open.
             let Some(chunk) = state
                 .session_table()
                 .tails()
@@ -261,29 +269,30 @@ impl Recovery {
         let mut steps: Vec<TailStep> = silent.map(|(server, _)| TailStep::Measure(*server, chunk)).collect();
         // The minimum is the shortest length among the most trusted copies.
         let best = self.lengths.values().min().filter(|(trust, _)| *trust != Trust::Short);
-        let is_spent = |(server, status): &(ServerId, CopyStatus)| {
+        let has_answered_or_is_lost = |(server, status): &(ServerId, CopyStatus)| {
             *status == CopyStatus::Lost || self.lengths.contains_key(server)
         };
         // A usable length is proposed once all copies have answered or have had their time. Without one, the tail is
         // closed only after the recovery has stalled, if no answer can come or an administrator has given up.
-        let (is_known, shortest) = match best {
+        let (may_close, shortest) = match best {
             Some((_, length)) => (steps.is_empty() || waited >= REPEAT_EVERY, Some(*length)),
             None => (
-                self.progress != Progress::Running && (self.is_given_up || copies.iter().all(is_spent)),
+                self.progress != Progress::Running && (self.is_given_up || copies.iter().all(has_answered_or_is_lost)),
                 None,
             ),
         };
-        let has_failed = copies.iter().all(|copy| copy.1 == CopyStatus::Failed || is_spent(copy))
-            && copies.iter().any(|copy| copy.1 == CopyStatus::Failed);
-        let due = if is_known { &mut self.propose_at } else { &mut self.ask_at };
+        let is_failed = |(_, status): &(ServerId, CopyStatus)| *status == CopyStatus::Failed;
+        let is_only_on_failed_disks = copies.iter().all(|copy| is_failed(copy) || has_answered_or_is_lost(copy))
+            && copies.iter().any(is_failed);
+        let due = if may_close { &mut self.propose_at } else { &mut self.ask_at };
         if now < *due {
             return Vec::new();
         }
         *due = now + REPEAT_EVERY;
-        if is_known {
+        if may_close {
             return vec![TailStep::Close(shortest)];
         }
-        let progress = if has_failed { Progress::Unreadable } else { Progress::Stalled };
+        let progress = if is_only_on_failed_disks { Progress::Unreadable } else { Progress::Stalled };
         if waited >= STALLED_AFTER {
             if self.progress == Progress::Running {
                 steps.push(TailStep::Warn);

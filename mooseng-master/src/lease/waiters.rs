@@ -14,10 +14,13 @@ use crate::conn::ConnId;
 pub(crate) struct Waits {
     /// The sessions that must acknowledge, each with its epoch and invalidation number.
     pub(super) acks: Vec<(SessionId, u64, u64)>,
-    /// If set, no session except this one may still hold leases from an earlier leader.
+    /// If set, the wait lasts until no session except this one may hold leases from an earlier leader. The number 0
+    /// exempts no session.
     pub(super) inherited: Option<SessionId>,
+    /// The files whose lengths must first be recovered from their copies (`tails.rs`).
     pub(super) tails: Vec<TailWait>,
-    /// The session whose lock request stands by.
+    /// The session whose lock request stands by, which means that the leader delays it for a moment
+    /// (`lock/standby.rs`).
     pub(crate) standby: Option<SessionId>,
 }
 
@@ -32,7 +35,10 @@ impl Waits {
 
     pub(super) fn add_ack(&mut self, session: SessionId, epoch: u64, number: u64) {
         match self.acks.iter_mut().find(|(other, ..)| *other == session) {
-            Some(ack) => *ack = (session, epoch, number.max(ack.2)),
+            Some((_, known_epoch, known_number)) => {
+                *known_epoch = epoch;
+                *known_number = number.max(*known_number);
+            }
             None => self.acks.push((session, epoch, number)),
         }
     }

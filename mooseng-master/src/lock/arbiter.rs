@@ -1,4 +1,8 @@
 //! Decides which lock request may proceed, keeps the waiters in order, and finds what stands in their way.
+//!
+//! A waiter's *ticket* is its place in the file's queue. A file's locks may be *delegated* to one session, which then
+//! decides them itself until the leader recalls the delegation. The locks of a lapsed session are *revoked* once they
+//! are in another's way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -170,6 +174,8 @@ impl Arbiter {
             self.enter(inode, ticket, lock, now)?;
         }
         let contended = self.files.entry(inode).or_default();
+        // The request has no answer yet while a holder must be recalled or revoked. Unless it only tests, it also waits
+        // until a revoked writer can no longer change the file's chunks.
         let is_held_up =
             !obstacles.is_empty() || (ask != Ask::Test && contended.is_fencing(state, inode, now));
         for holder in obstacles {
@@ -236,9 +242,12 @@ impl Arbiter {
     ) -> bool {
         let waiters =
             self.waiters_of(inode).filter(|waiter| waiter.lock.owner.session == request.session).count();
-        waiters == 1
-            && !state.session_table().locks().holds(request.session, inode)
-            && self.standbys.enter(request, inode, ticket, now)
+        let is_only_request = waiters == 1
+            && !state.session_table().locks().holds(request.session, inode);
+        if !is_only_request {
+            return false;
+        }
+        self.standbys.enter(request, inode, ticket, now)
     }
 
     /// Gives their turn to the requests that stand by for an unlock which is about to be proposed. If the unlock is
@@ -259,7 +268,8 @@ impl Arbiter {
         let mut held = file.table.clone();
         held.unlock(unlocked.owner, unlocked.range);
         for waiter in contended.queue.ready(&held, now) {
-            if self.standbys.wake(inode, &waiter, Turn::Given) {
+            let is_woken = self.standbys.wake(inode, &waiter, Turn::Given);
+            if is_woken {
                 contended.notified.insert((waiter.ticket, waiter.lock.owner));
             }
         }
@@ -284,6 +294,8 @@ impl Arbiter {
         }
     }
 
+    /// Records who asks about a file. It counts as shared for `SHARED_FOR` if it is delegated to another session, or
+    /// another has asked recently.
     fn note_user(&mut self, inode: InodeId, session: SessionId, is_delegated: bool, now: Duration) {
         let last = self.users.get(&inode).copied();
         let is_shared =
@@ -295,7 +307,8 @@ impl Arbiter {
         }
     }
 
-    /// Whether a session whose request may proceed can have the file's delegation instead.
+    /// Whether a session whose request may proceed can have the file's delegation instead. The cell must be writable,
+    /// the session below its limit, and no other session may hold, await or have recently used the file's locks.
     pub(crate) fn may_delegate(
         &self,
         state: &MetaState,
@@ -335,12 +348,14 @@ impl Arbiter {
                 contended.obstacles.entry(holder).or_default();
             }
         }
+        // A holder stays an obstacle while it has the delegation, or has lapsed and still holds a lock.
         contended.obstacles.retain(|holder, _| {
             file.delegate == Some(*holder)
                 || (is_lapsed(*holder) && state.session_table().locks().holds(*holder, inode))
         });
         for (&holder, signalled) in &mut contended.obstacles {
             if signalled.is_none_or(|at| now >= at + REPEAT_EVERY) && (may_propose || !is_lapsed(holder)) {
+                // Only the first signal of a recall is counted, and not its repetitions.
                 self.counts.recalls += u64::from(signalled.is_none() && !is_lapsed(holder));
                 *signalled = Some(now);
                 signals.push((holder, if is_lapsed(holder) { Signal::Revoke } else { Signal::Recall }));
@@ -349,7 +364,8 @@ impl Arbiter {
         if contended.obstacles.is_empty() && !contended.is_fencing(state, inode, now) {
             let callers = std::mem::take(&mut contended.callers).into_keys();
             for waiter in contended.queue.ready(&file.table, now) {
-                if !contended.notified.insert((waiter.ticket, waiter.lock.owner)) {
+                let is_newly_ready = contended.notified.insert((waiter.ticket, waiter.lock.owner));
+                if !is_newly_ready {
                     continue;
                 }
                 // A request that stands by is dispatched again, so its client need not repeat it.

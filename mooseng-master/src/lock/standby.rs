@@ -61,7 +61,10 @@ impl Standbys {
 
     /// Returns the ticket and the turn of a request that has stood by, and forgets it.
     pub(crate) fn resume(&mut self, request: RequestId, now: Duration) -> Option<(u64, Turn)> {
-        self.0.get(&request.session).filter(|standby| standby.seq == request.seq)?;
+        let has_stood_by = self.0.get(&request.session).is_some_and(|standby| standby.seq == request.seq);
+        if !has_stood_by {
+            return None;
+        }
         self.0.remove(&request.session).map(|standby| (standby.ticket, standby.turn(now)))
     }
 
@@ -86,7 +89,7 @@ impl Standbys {
         true
     }
 
-    /// Forgets the requests whose connections have closed.
+    /// Forgets the requests that were not dispatched again in time, because their connections have closed.
     pub(super) fn expire(&mut self, now: Duration) {
         self.0.retain(|_, standby| now < standby.until + REMEMBERED);
     }

@@ -1,5 +1,8 @@
 //! A leader's decisions about a shared directory (`docs/design/shared-directories.md`). The data type is in
 //! [`mooseng_meta::crdt`], because apply uses it.
+//!
+//! A *tombstone* is the entry that a removed path leaves behind. It may be collected only once every member has merged
+//! the removal. A member's *known vector* states which changes of each member it has merged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,10 +46,11 @@ pub fn stable_vector(
         let Peer { acknowledged: Some(acknowledged), peers: Some(peers) } = peer(cell) else {
             return Err(Blocker::Silent(cell));
         };
-        peers
-            .into_iter()
-            .find(is_unknown)
-            .map_or(Ok(stable.meet(&acknowledged)), |new| Err(Blocker::Unknown(new)))
+        let merged_by_both = stable.meet(&acknowledged);
+        match peers.into_iter().find(is_unknown) {
+            Some(new) => Err(Blocker::Unknown(new)),
+            None => Ok(merged_by_both),
+        }
     })
 }
 
@@ -69,7 +73,7 @@ pub struct Tombstone {
 pub struct Collector {
     /// The stable vector at the start of the current or last pass.
     stable: VersionVector,
-    /// The last path of the current pass.
+    /// The last path that the current pass has examined; `None` between passes.
     cursor: Option<PathKey>,
     /// Whether the current or last pass has found something.
     has_found: bool,

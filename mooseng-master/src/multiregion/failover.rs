@@ -147,6 +147,7 @@ struct BlockedWrite {
 struct Outage {
     region: String,
     since: Duration,
+    /// Whether the region was silent at some time during the outage, as opposed to being only out of the chains' reach.
     was_silent: bool,
     serving_since: Option<Duration>,
     /// The number of relapses before this outage.
@@ -156,6 +157,7 @@ struct Outage {
 /// A leader's memory of failures.
 #[derive(Debug, Default)]
 pub struct Failover {
+    /// The time of this leader's first decision. No region counts as lost before that.
     led_since: Option<Duration>,
     /// The time up to which silence counts, while nodes cannot connect to this master.
     pub(crate) silence_until: Option<Duration>,
@@ -214,6 +216,8 @@ impl Failover {
             Fault::Local | Fault::Link | Fault::Cut => self.complain(now, blocked),
         };
         let Some(proven) = proven else {
+            // The failure has not lasted long enough to act on. If the decision is imminent, another attempt would
+            // outlast it, so the writer waits.
             let is_ripe = |complaint: &BlockedWrite| !within(complaint.first, now, RETRY_UNTIL);
             let is_imminent =
                 policy == LossPolicy::Auto && self.complaints.get(&blocked.chunk).is_some_and(is_ripe);
@@ -246,6 +250,7 @@ impl Failover {
         let first = if blocked.fault == Fault::Cut { now.saturating_sub(RETRY_UNTIL) } else { now };
         let new = || BlockedWrite { committed, region: region.to_owned(), first, last: now, proven: None };
         let complaint = self.complaints.entry(chunk).or_insert_with(new);
+        // The record starts over if the chain has worked in between, fails in another region, or is too old.
         if complaint.committed != committed
             || complaint.region != region
             || !within(complaint.last, now, REMEMBER_FOR)
@@ -339,9 +344,12 @@ impl Failover {
         // The two ends of a cut link take turns, so that neither waits for good. Each turn ends with its chunks
         // copied to a third region.
         let has_had_turn = seen.chunks == Chunks::Clean && !within(outage.since, now, TURN_MIN);
+        // Only one region can be degraded. Another lost one takes its place at once if that is down, and otherwise when
+        // this one has had its turn.
         let displaces =
             |region: &RegionView<'_>| Some(region.name) == lost && (!region.is_up || has_had_turn);
-        (has_served && has_paused)
-            || (is_up && seen.regions.iter().filter(|region| region.name != outage.region).any(displaces))
+        let is_over = has_served && has_paused;
+        let mut others = seen.regions.iter().filter(|region| region.name != outage.region);
+        is_over || (is_up && others.any(displaces))
     }
 }

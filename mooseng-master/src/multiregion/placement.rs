@@ -136,7 +136,7 @@ pub fn choose(request: &PlacementRequest<'_>) -> Choice {
 /// Chooses servers for the shards with these indexes. Those in `taken` have other shards, so they occupy their domains,
 /// but stand in for none of these.
 pub(crate) fn choose_shards(request: &PlacementRequest<'_>, indexes: &[u8]) -> Vec<(u8, ServerId)> {
-    // Shards of a code that the class no longer asks for have no requirement.
+    // Shard indexes start at 1. Shards of a code that the class no longer asks for have no requirement.
     let required = |index: &u8| {
         request.goal.copies().get(usize::from(*index).wrapping_sub(1)).unwrap_or(&LabelExpression::ANY)
     };
@@ -225,7 +225,7 @@ fn problem<'a>(
     slots: &Slots<'a>,
     accepts_overloaded: bool,
 ) -> Problem<'a> {
-    let in_use = |(at, server): (usize, &Candidate<'_>)| {
+    let use_of = |(at, server): (usize, &Candidate<'_>)| {
         if at < request.taken.len() {
             slots.taken
         } else if server.free_bytes == 0 || (server.is_overloaded && !accepts_overloaded) {
@@ -236,7 +236,7 @@ fn problem<'a>(
             Use::Ready
         }
     };
-    let uses = servers.iter().enumerate().map(in_use).collect();
+    let uses = servers.iter().enumerate().map(use_of).collect();
     Problem { servers, topology, uses, copies: slots.copies.clone(), distinguish: request.goal.distinguish() }
 }
 
@@ -262,9 +262,10 @@ fn draw(problem: &Problem<'_>, near: &[usize], rng: &mut Rng) -> Pairs {
     let (mut fixed, mut open): (Pairs, Pairs) = best.pairs.iter().partition(|pair| is_taken(pair));
     let nearest = capacity::order(&tickets(problem, |server| near.contains(&server)), rng);
     let mut nearest = nearest.iter().flat_map(|server| open.iter().map(|(copy, _)| (*copy, *server)));
-    let suits = |pair: &(usize, usize)| {
-        problem.is_right(pair.0, pair.1)
-            && problem.solve(&[fixed.as_slice(), &[*pair]].concat(), &order).is_as_good_as(&best)
+    // One open copy is settled on a near server, if that matches and still allows an optimal plan.
+    let suits = |&(copy, server): &(usize, usize)| {
+        problem.is_right(copy, server)
+            && problem.solve(&[fixed.as_slice(), &[(copy, server)]].concat(), &order).is_as_good_as(&best)
     };
     if let Some(pair) = nearest.find(suits) {
         fixed.push(pair);
@@ -306,6 +307,7 @@ fn draw_by_expression(
         (0..problem.servers.len()).filter(|server| problem.is_right(lot[0], *server)).count()
     };
     lots.sort_by_cached_key(rarity);
+    // Overloaded or nearly full servers may be drawn only if the optimal plan needs one too.
     let is_reluctant = open.iter().any(|(_, server)| problem.uses[*server] == Use::Reluctant);
     for lot in lots {
         let fits = |server: usize| {
@@ -323,6 +325,7 @@ fn draw_by_expression(
     drawn
 }
 
+/// Returns the servers that `fits` accepts, each with its weight for a random draw.
 fn tickets(problem: &Problem<'_>, fits: impl Fn(usize) -> bool) -> Vec<Ticket> {
     let ticket = |server: usize| Ticket {
         server,

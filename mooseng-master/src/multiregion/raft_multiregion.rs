@@ -39,7 +39,8 @@ pub fn timers(local: Timers, rtt: Duration) -> Timers {
     }
 }
 
-/// Returns the longest promise that a voter with these local timers can ever have made.
+/// Returns the longest promise that a voter with these local timers can ever have made. A promise is the time for which
+/// it helps elect no other leader after hearing from one.
 #[must_use]
 pub fn longest_promise(local: Timers) -> Duration {
     timers(local, RTT_MAX).promise()
@@ -104,16 +105,21 @@ impl LeaderPlacement {
         if now.saturating_sub(self.last_transfer) >= CALM_AFTER {
             self.transfers = 0;
         }
-        let factor = 1 << self.transfers.min(DOUBLINGS_MAX);
-        // This also starts a candidate's wait, and restarts it when the kind of its advantage changes.
-        let is_due = |candidate: &&Candidate<'_>| {
+        let factor: u32 = 1 << self.transfers.min(DOUBLINGS_MAX);
+        // A candidate's wait starts when it is first seen, and restarts when the kind of its advantage changes.
+        for candidate in better() {
             let reaches_more = candidate.reach > leader.reach;
             let (reached_more, since) = self.better.entry(candidate.id).or_insert((reaches_more, now));
             if *reached_more != reaches_more {
                 *reached_more = reaches_more;
                 *since = now;
             }
-            now.saturating_sub(*since) >= factor * if reaches_more { RECONNECT_AFTER } else { PREFER_AFTER }
+        }
+        let is_due = |candidate: &&Candidate<'_>| {
+            self.better.get(&candidate.id).is_some_and(|&(reaches_more, since)| {
+                let delay = if reaches_more { RECONNECT_AFTER } else { PREFER_AFTER };
+                now.saturating_sub(since) >= delay * factor
+            })
         };
         let to = better().filter(is_due).max_by_key(|candidate| score(candidate))?.id;
         self.better.clear();

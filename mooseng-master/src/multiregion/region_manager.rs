@@ -185,6 +185,7 @@ impl RegionManager {
     /// Handles another master's probe.
     pub fn receive(&mut self, now: Duration, probe: Probe) {
         let Some(peer) = self.peers.get_mut(&probe.from) else { return };
+        // The round trip is the time since this master sent the echoed probe, less the time for which the peer held it.
         let sample = probe.echo.and_then(|(sent, held)| Some(now.checked_sub(sent)?.saturating_sub(held)));
         peer.sample = sample.filter(|rtt| *rtt < SAMPLE_MAX);
         peer.rtts.extend(peer.sample);
@@ -299,6 +300,7 @@ impl RegionManager {
         let own = Skew { master: self.number, ns: 0, error: Duration::ZERO };
         let mut skews: Vec<Skew> = self.peers.iter().filter_map(measured).chain([own]).collect();
         skews.sort_by_key(|skew| skew.ns);
+        // An even number of clocks has two in the middle. The one closer to this master's counts as the median.
         let middle = [skews[(skews.len() - 1) / 2], skews[skews.len() / 2]];
         let median = middle.into_iter().min_by_key(|skew| skew.ns.unsigned_abs()).unwrap_or(own);
         for skew in &mut skews {
@@ -315,14 +317,17 @@ impl RegionManager {
         let differs = |peer: &&Peer| {
             peer.skew(now, wall).is_some_and(|(ns, _)| Duration::from_nanos(ns.unsigned_abs()) > SKEW_MAX)
         };
-        // This is called for every request, and usually ends here.
+        // A single peer cannot outvote this master. This is called for every request, and usually ends here.
         if self.peers.values().filter(differs).count() < 2 {
             return wall;
         }
         let own = self.skews(now, wall).into_iter().find(|skew| skew.master == self.number);
-        TimeNs::from_raw(wall.raw().saturating_sub(own.filter(Skew::is_excessive).map_or(0, |skew| skew.ns)))
+        let correction_ns = own.filter(Skew::is_excessive).map_or(0, |skew| skew.ns);
+        TimeNs::from_raw(wall.raw().saturating_sub(correction_ns))
     }
 
+    /// Returns this master's measurement of the link from another; `None` while no probe has arrived and none is
+    /// overdue.
     fn own_report(&self, from: u64, now: Duration, wall: TimeNs) -> Option<LinkReport> {
         let peer = self.peers.get(&from)?;
         let silent = now.saturating_sub(peer.since);

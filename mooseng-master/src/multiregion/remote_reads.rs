@@ -1,7 +1,8 @@
 //! Tracks the extents that readers cannot get from their own cell, and where the other cells of the junction have them
 //! (docs/design/mirrors.md).
 //!
-//! Those cells pin nothing, so an offer counts only briefly, and is renewed while readers ask.
+//! An *offer* is another cell's answer with its location of an extent. That cell does not keep the data for the reader,
+//! so an offer counts only briefly, and is renewed while readers ask.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +62,8 @@ impl RemoteReads {
     /// cannot deliver blocks nothing.
     pub(crate) fn take_source(&mut self, wanted: WantedExtent, now: Duration) -> Option<ExtentSource> {
         let offers = &mut self.seek(wanted, now).offers;
-        let source = offers.first()?.0.clone();
+        let (source, _) = offers.first()?;
+        let source = source.clone();
         offers.rotate_left(1);
         Some(source)
     }
@@ -81,6 +83,7 @@ impl RemoteReads {
 
     /// Records where another cell has an extent, unless a writer could change it there under the offered version.
     pub(crate) fn note_offer(&mut self, wanted: &WantedExtent, source: &ExtentSource, now: Duration) {
+        // A write would go to the topmost patch, or to the chunk itself if it has none.
         let written = source.patches.last().map_or(source.chunk, |patch| patch.chunk);
         if written == wanted.tag.chunk && !wanted.tag.is_settled() {
             return;
@@ -97,6 +100,8 @@ impl RemoteReads {
     /// Returns the record of an extent, without outdated offers.
     fn seek(&mut self, wanted: WantedExtent, now: Duration) -> &mut WantedSource {
         let at = wanted.position();
+        // The record to drop is one for other content at this position or, if the table is full, the least recently
+        // requested.
         let obsolete = match self.0.get(&at) {
             Some(sought) => (sought.wanted != wanted).then_some(at),
             None if self.0.len() < SOUGHT_MAX => None,

@@ -88,12 +88,12 @@ impl MemoryLog {
         loop {
             let is_too_large = self.bytes > self.keep_bytes;
             let is_far_too_large = self.bytes > self.keep_bytes.saturating_mul(KEEP_BEHIND_SNAPSHOT);
-            let goes = |entry: &mut Entry| {
+            let may_purge = |entry: &mut Entry| {
                 // The receiver of the snapshot will need the entries that follow it.
-                let needed = in_flight.is_some_and(|last| entry.index > last) && !is_far_too_large;
-                entry.index <= durable && (entry.index <= all_have || (is_too_large && !needed))
+                let is_kept_for_snapshot = in_flight.is_some_and(|last| entry.index > last) && !is_far_too_large;
+                entry.index <= durable && (entry.index <= all_have || (is_too_large && !is_kept_for_snapshot))
             };
-            let Some(entry) = self.entries.pop_front_if(goes) else { return purged };
+            let Some(entry) = self.entries.pop_front_if(may_purge) else { return purged };
             self.purged = (entry.index, entry.term);
             self.bytes -= entry.data.len();
             purged.push(entry);
@@ -118,6 +118,7 @@ impl MemoryLog {
         self.purged.0 + self.entries.len() as u64
     }
 
+    /// Returns the offset of an index in `entries`, which may be past their end; `None` if the entry is purged.
     fn position(&self, index: u64) -> Option<usize> {
         usize::try_from(index.checked_sub(self.purged.0 + 1)?).ok()
     }
@@ -151,8 +152,9 @@ impl Storage for MemoryLog {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.purged.0 {
-            return Ok(self.purged.1);
+        let (purged_index, purged_term) = self.purged;
+        if index == purged_index {
+            return Ok(purged_term);
         }
         let position = self.position(index).ok_or(Error::Store(StorageError::Compacted))?;
         self.entries.get(position).map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
@@ -170,6 +172,7 @@ impl Storage for MemoryLog {
         if self.snapshots_withheld.contains(&to) {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
+        // The snapshot must include the requested entry, the last membership change and all purged entries.
         let needed = request_index.max(self.conf_index).max(self.purged.0);
         let Some(point) = self.snapshot_point.filter(|point| point.index >= needed) else {
             self.snapshot_wanted.set(true);

@@ -272,9 +272,12 @@ impl Node {
             // The message is for an earlier incarnation of this master that is still a member.
             return;
         }
-        // Only the reply to a heartbeat of a durable term does not wait for the disk.
-        let is_durable_term = message.term == self.term() && self.term_submitted.1 <= self.persisted;
-        if self.is_backlogged() && !(message.msg_type == MessageType::MsgHeartbeat && is_durable_term) {
+        // A master whose disk is far behind drops the messages whose replies would wait for it too. Only the reply to a
+        // heartbeat of a durable term does not wait.
+        let (_, term_output) = self.term_submitted;
+        let is_durable_term = message.term == self.term() && term_output <= self.persisted;
+        let reply_waits = message.msg_type != MessageType::MsgHeartbeat || !is_durable_term;
+        if self.is_backlogged() && reply_waits {
             return;
         }
         let checked = validate::check(&message, self.raw.raft.id)
@@ -336,7 +339,7 @@ impl Node {
     }
 
     fn step_checked(&mut self, now: Duration, message: eraftpb::Message) {
-        let leads = matches!(
+        let claims_to_lead = matches!(
             message.msg_type,
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
         );
@@ -351,7 +354,7 @@ impl Node {
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(%error, "dropped a message of a peer");
         }
-        if leads && from == self.raw.raft.leader_id && term == self.term() {
+        if claims_to_lead && from == self.raw.raft.leader_id && term == self.term() {
             self.lease.record_leader_contact(now);
         }
         self.beat(now);
@@ -424,6 +427,7 @@ impl Node {
     /// Draws the election time-out from our own entropy, so that a simulation repeats itself.
     fn randomise(&mut self) {
         let raft = &mut self.raw.raft;
+        // A timeout is drawn when the election timer has restarted, or none has been drawn yet.
         if raft.election_elapsed == 0 || self.election_timeout_ticks == 0 {
             let low = ticks(self.tick_rate.configured);
             let high = 2 * ticks(self.tick_rate.configured);

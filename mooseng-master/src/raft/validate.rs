@@ -46,6 +46,7 @@ pub(super) fn check(message: &eraftpb::Message, own: u64) -> Result<(), BadMessa
 /// Validates a message against a log that ends at `last`, on a master in `term`.
 pub(super) fn check_against(message: &eraftpb::Message, term: u64, last: u64) -> Result<(), BadMessage> {
     let bad = |field| Err(BadMessage { field });
+    // A master without a log may be joining a group at any term.
     if last > 0 && message.term > term.saturating_add(TERM_LEAP_MAX) {
         return bad("term");
     }
@@ -70,10 +71,10 @@ pub(super) fn check_snapshot(message: &eraftpb::Message, own: u64) -> Result<(),
     let is_in_range =
         (1..=COUNTER_MAX).contains(&metadata.index) && (1..=message.term).contains(&metadata.term);
     let members: BTreeSet<u64> = state.voters.iter().chain(&state.learners).copied().collect();
-    let distinct = members.len() == state.voters.len() + state.learners.len() && !members.contains(&0);
+    let are_distinct_ids = members.len() == state.voters.len() + state.learners.len() && !members.contains(&0);
     if !is_in_range {
         bad("snapshot")
-    } else if !distinct || state.voters.is_empty() || !members.contains(&own) {
+    } else if !are_distinct_ids || state.voters.is_empty() || !members.contains(&own) {
         bad("voters")
     } else {
         Ok(())
@@ -104,7 +105,8 @@ fn check_counters(message: &eraftpb::Message, own: u64) -> Result<(), BadMessage
     if message.term == 0 || counters.iter().any(|counter| *counter > COUNTER_MAX) {
         return bad("counter");
     }
-    // Masters never set a priority, and refusing a vote because of it in term 0 would abort the process.
+    // Masters never set a priority. A negative one could make the core refuse a vote in term 0, which would abort the
+    // process.
     if message.priority < 0 {
         return bad("priority");
     }
@@ -113,6 +115,7 @@ fn check_counters(message: &eraftpb::Message, own: u64) -> Result<(), BadMessage
 
 /// Checks that the entries are contiguous from the append position, and that terms never decrease.
 fn check_append(message: &eraftpb::Message) -> Result<(), BadMessage> {
+    // Only the position before the first entry has term 0.
     if (message.index == 0) != (message.log_term == 0) {
         return Err(BadMessage { field: "log_term" });
     }

@@ -24,7 +24,8 @@ pub(crate) struct Growth {
     old: BTreeMap<InodeId, Run>,
 }
 
-/// Whether a commit leaves the first `size` bytes as they are. Clients of earlier releases name whole blocks.
+/// Whether a commit leaves the first `size` bytes as they are. Clients of earlier releases name whole blocks, so their
+/// appends qualify only if they start at a block boundary.
 fn only_extends(chunks: &[CommittedChunk], size: u64) -> bool {
     chunks.iter().all(|chunk| {
         let is_beyond = |start: u32| chunk.index.start() + u64::from(start) >= size;
@@ -60,8 +61,8 @@ impl Growth {
     pub(crate) fn committed(&mut self, after: &Attributes, chunks: &[CommittedChunk]) {
         let continues = |run: &Run| run.last + 1 == after.content_version && only_extends(chunks, run.size);
         // A commit without chunks need not raise the content version, so another kind of change may have raised it.
-        let has_counted = |run: &Run| !chunks.is_empty() && after.size >= run.size;
-        if let Some(run) = self.run(after.inode).filter(continues).filter(has_counted) {
+        let is_raised_by_commit = |run: &Run| !chunks.is_empty() && after.size >= run.size;
+        if let Some(run) = self.run(after.inode).filter(continues).filter(is_raised_by_commit) {
             self.set(after.inode, Run { last: after.content_version, size: after.size, ..run });
         }
     }

@@ -1,4 +1,7 @@
 //! The changed names of the directories that gateways are listing.
+//!
+//! Each such directory has a *log*: its changed names in order, of which the oldest are forgotten when memory runs
+//! short.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -48,7 +51,7 @@ impl NameLogs {
     pub(crate) fn record(&mut self, changed: &[(InodeId, FileName)]) {
         for (directory, name) in changed {
             if let Some(log) = self.logs.get_mut(directory) {
-                // The name may share a much larger buffer.
+                // Parsing copies the name. It cannot fail, because the name is valid.
                 log.names.extend(FileName::parse(name.as_bytes()));
                 self.bytes += weight(name);
             }
@@ -56,6 +59,7 @@ impl NameLogs {
         while self.bytes > BYTES_MAX
             && let Some(longest) = self.logs.values_mut().max_by_key(|log| log.names.len())
         {
+            // The longest log loses its oldest eighth.
             let count = longest.names.len().div_ceil(8);
             self.bytes -= longest.names.drain(..count).map(|name| weight(&name)).sum::<usize>();
             longest.first.position += count as u64;

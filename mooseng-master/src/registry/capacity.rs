@@ -54,8 +54,10 @@ impl KnownServer {
 pub(super) fn sum<'a>(disks: impl Iterator<Item = (bool, &'a Disk)>) -> (u64, u64) {
     let mut volumes = BTreeMap::new();
     for (position, (is_current, disk)) in disks.enumerate().filter(|(_, (_, disk))| !disk.failed) {
+        // Reports compare in this order, so a current one beats that of a silent server.
         let report = (is_current, disk.free_bytes, disk.total_bytes);
-        // A disk on an unknown file system shares it with none.
+        // Volume 0 is an unknown file system. Such a disk shares it with no other, so its position makes its key
+        // unique.
         let volume = (disk.volume, if disk.volume == 0 { position } else { 0 });
         let best = volumes.entry(volume).or_insert(report);
         *best = report.max(*best);

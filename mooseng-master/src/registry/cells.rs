@@ -46,7 +46,8 @@ impl KnownServer {
         self.coverage.is_arriving()
     }
 
-    /// Returns its mode for a cell with this home region. A server outside that region is drained of the cell's chunks.
+    /// Returns its mode for a cell with this home region, which is empty if the cell has none. A server outside that
+    /// region is drained of the cell's chunks.
     pub(crate) fn mode_for(&self, home: &str) -> ServerMode {
         if home.is_empty() || self.place.region == home { self.mode } else { ServerMode::Draining }
     }
@@ -70,9 +71,10 @@ impl Registry {
     /// Drops a cell's reports, unless the root cell has taken them over after its removal.
     pub(crate) fn end_leading(&mut self, cell: CellId) {
         self.kept.led.remove(&cell);
+        let is_taken_over = self.kept.removed.contains(&cell) && self.kept.led.contains(&CellId::ROOT);
         if self.kept.led.is_empty() {
             self.discard_reports();
-        } else if !(self.kept.removed.contains(&cell) && self.kept.led.contains(&CellId::ROOT)) {
+        } else if !is_taken_over {
             self.copies.remove_cell(cell, &mut self.deferred_drops);
             for server in self.servers.values_mut() {
                 server.drop_cell(cell);
@@ -102,7 +104,8 @@ impl Registry {
 
     /// Whether this master keeps the reports on a cell's chunks.
     pub(crate) fn keeps(&self, cell: CellId, map: &CellMap) -> bool {
-        self.kept.led.contains(&if map.was_removed(cell) { CellId::ROOT } else { cell })
+        let responsible = if map.was_removed(cell) { CellId::ROOT } else { cell };
+        self.kept.led.contains(&responsible)
     }
 
     /// Clears a cell's unconfirmed deletions, so that they are sent again.
@@ -123,7 +126,7 @@ impl Registry {
     /// Returns the used and the total bytes of a cell's chunkservers; `None` unless the free space of every disk is known. A
     /// server that is down, or a disk that has failed, is read-only or is draining, may be large and empty.
     pub(crate) fn fill_of_cell(&self, state: &MetaState, now: Duration) -> Option<(u64, u64)> {
-        // A removed disk has no size.
+        // A removed disk is closed too, but has no size and hides no space.
         let is_unknown = |disk: &super::Disk| disk.failed || (disk.closed && disk.total_bytes > 0);
         let mut used = 0u64;
         let mut total = 0u64;

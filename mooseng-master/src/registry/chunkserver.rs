@@ -141,7 +141,8 @@ impl KnownServer {
     }
 
     /// Returns the name of the failure domain that the server must not share with another under a goal's rule; `None`
-    /// if it has none of the rule's labels. Only a rack's name needs both parts.
+    /// if it has none of the rule's labels. A rack is named by its region and itself. Other domains leave the second
+    /// part empty.
     pub(crate) fn domain<'a>(&'a self, rule: &'a Distinguish) -> Option<[&'a str; 2]> {
         let place = self.location();
         Some(match rule {
@@ -152,9 +153,10 @@ impl KnownServer {
         })
     }
 
-    /// Whether a copy on a full disk could move to another one.
+    /// Whether a copy on a full disk could move to another one: a disk has space, and not all are on one file system.
     pub(crate) fn can_relocate(&self) -> bool {
         let working: Vec<_> = self.disks.iter().filter(|disk| !disk.failed && disk.total_bytes > 0).collect();
+        // Volume 0 is an unknown file system, which counts as a separate one.
         let are_separate = |pair: &[&Disk]| pair[0].volume == 0 || pair[0].volume != pair[1].volume;
         self.has_space_for_chunk() && working.windows(2).any(are_separate)
     }

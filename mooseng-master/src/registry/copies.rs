@@ -29,15 +29,18 @@ struct Entry {
     report: u32,
     /// The version, or the sketch.
     value: u32,
+    /// The index of the shard, or 0 for a full copy.
     index: u8,
     flags: u8,
 }
 
 impl Entry {
+    /// Whether the entry describes a copy or a shard, as opposed to a sketch.
     fn is_copy(self) -> bool {
         self.flags & SKETCH == 0
     }
 
+    /// Returns the server that reported the entry; `None` if that report is void.
     fn owner(self, owners: &[Option<ServerId>]) -> Option<ServerId> {
         *owners.get(self.report as usize)?
     }
@@ -80,6 +83,7 @@ impl Copies {
 
     /// Drops everything that a server has reported.
     pub(super) fn remove_server(&mut self, server: ServerId) {
+        // Without a latest report to keep, `end_report` voids all of the server's reports.
         self.latest.remove(&server);
         self.end_report(server);
     }
@@ -109,7 +113,9 @@ impl Copies {
             // This drops the replica's old entries, and also those of the chunk that belong to void reports.
             entries.retain(|entry| {
                 let stays = entry.owner(owners).is_some_and(|owner| (owner, entry.index) != (server, index));
-                counts[entry.report as usize] -= u64::from(!stays && entry.is_copy());
+                if !stays && entry.is_copy() {
+                    counts[entry.report as usize] -= 1;
+                }
                 stays
             });
             let Some(Copy { version, in_doubt, verified, leaving, sketch }) = copy else { return };
@@ -162,18 +168,18 @@ impl Copies {
         let cells = self.cells.range(chunks.start.cell()..);
         let entries = cells.flat_map(|(_, cell)| cell.table.iter_from(chunks.start));
         let mut found = Vec::<ReplicaId>::new();
-        let mut matched = 0;
+        let mut chunks_found = 0;
         let mut last = None;
         for (searched, (chunk, entry)) in entries.take_while(|(chunk, _)| *chunk < chunks.end).enumerate() {
             let is_next_chunk = last != Some(chunk);
             last = Some(chunk);
-            if is_next_chunk && (matched >= limit || searched >= SEARCHED_MAX) {
+            if is_next_chunk && (chunks_found >= limit || searched >= SEARCHED_MAX) {
                 return (found, chunk);
             }
             if entry.is_copy()
                 && entry.owner(&self.owners).is_some_and(|owner| server.is_none_or(|on| on == owner))
             {
-                matched += usize::from(found.last().is_none_or(|replica| replica.chunk() != chunk));
+                chunks_found += usize::from(found.last().is_none_or(|replica| replica.chunk() != chunk));
                 found.extend(ReplicaId::new(chunk, entry.index));
             }
         }

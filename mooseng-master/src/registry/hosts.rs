@@ -37,6 +37,7 @@ impl Registry {
     }
 
     /// Gives each server the name of its host and, unless it states its own location, the host's site in the topology.
+    /// A host is identified by the position of its first server, and is named after that server's address.
     pub(super) fn locate_servers(&mut self) {
         let servers: Vec<&KnownServer> = self.servers.values().collect();
         let firsts = first_of_each_host(&servers);
@@ -75,6 +76,7 @@ fn first_of_each_host(servers: &[&KnownServer]) -> Vec<usize> {
     for (position, server) in servers.iter().enumerate() {
         let address = Evidence::Address(server.host());
         for evidence in server.machine.map(Evidence::Machine).into_iter().chain([address]) {
+            // The server joins the host of the first one with the same evidence, which may be itself.
             let other = *seen.entry(evidence).or_insert(position);
             let others_first = follow(&links, other);
             let own_first = follow(&links, position);

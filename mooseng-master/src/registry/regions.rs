@@ -25,7 +25,7 @@ impl Registry {
         self.servers.values().filter(move |known| known.place.region == region)
     }
 
-    /// Returns the rank of the way between two servers' regions.
+    /// Returns the distance between two servers' regions, by which nearer servers are preferred.
     pub(crate) fn distance(&self, from: ServerId, to: ServerId) -> Duration {
         self.links.distance(self.region_of(from), self.region_of(to))
     }
@@ -100,12 +100,13 @@ impl Registry {
         let is_usable = |(id, _): &&(ServerId, String)| {
             self.servers.get(id).is_some_and(|known| known.is_up(now)) && !self.has_in_doubt(*id, chunk)
         };
-        let usable = chain.iter().take_while(is_usable).count();
+        let usable_count = chain.iter().take_while(is_usable).count();
         let broke_at =
             |id: &ServerId| self.broken_chains.last_as_source(*id).filter(|at| now < *at + CHAIN_END_FOR);
-        chain[..usable].sort_by_key(|(id, _)| broke_at(id));
+        // `None` sorts first, so the servers without a recent break lead, and the one with the latest break is last.
+        chain[..usable_count].sort_by_key(|(id, _)| broke_at(id));
         if !self.links.is_empty() {
-            self.links.order_chain(writer, &mut chain[..usable], |(id, _)| self.region_of(*id));
+            self.links.order_chain(writer, &mut chain[..usable_count], |(id, _)| self.region_of(*id));
         }
         chain
     }

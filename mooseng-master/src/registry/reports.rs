@@ -43,11 +43,12 @@ impl Registry {
         self.servers.values().any(|server| server.is_up(now) && is_due(server))
     }
 
-    /// Applies a report that arrived at `now`. Returns `false` if the server is unknown.
+    /// Applies a report that arrived at `now`. Without a time, it is no sign of life. Returns `false` if the server is
+    /// unknown.
     pub(crate) fn receive(&mut self, id: ServerId, report: &Report, now: Option<Duration>) -> bool {
         let Some(server) = self.servers.get_mut(&id) else { return false };
-        // The report counts as a heartbeat, because earlier releases send none during a full report, and a long link
-        // holds heartbeats back.
+        // A page of a full report counts as a heartbeat, because earlier releases send none meanwhile. With regions
+        // every report does, because a long link holds heartbeats back.
         if let Some(now) = now
             && (report.full || !self.links.is_empty())
         {
@@ -72,7 +73,8 @@ impl Registry {
         }
         for replica in &report.lost {
             self.copies.set(id, *replica, None);
-            if server.deleting.remove(replica) {
+            let was_being_deleted = server.deleting.remove(replica);
+            if was_being_deleted {
                 server.confirmed.insert(*replica);
             }
         }

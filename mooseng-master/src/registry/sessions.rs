@@ -39,7 +39,8 @@ struct Session {
     left: Duration,
     /// Whether a mount of the same name has reported this one as dead.
     replaced: bool,
-    /// Whether this leader knows its open files.
+    /// Whether this leader's record of its open files is current. Unlike `listed`, it is cleared when the list must be
+    /// sent again.
     confirmed: bool,
     /// It has sent this leader its open files at least once.
     listed: bool,
@@ -121,6 +122,7 @@ impl Session {
         now.saturating_sub(self.heard) > timeout
     }
 
+    /// Whether another mount has reported this one as dead, and it has shown no activity for `REPLACED_AFTER`.
     fn is_replaced(&self, now: Duration) -> bool {
         self.replaced && self.conn.is_none() && now.saturating_sub(self.heard.max(self.left)) > REPLACED_AFTER
     }
@@ -168,8 +170,9 @@ impl Sessions {
     /// Records that the client has reopened its session. After a lapse it must list its open files again.
     pub fn reclaimed(&mut self, id: SessionId, now: Duration) {
         if let Some(session) = self.sessions.get_mut(&id)
-            && session.lapse.take().is_some()
+            && session.lapse.is_some()
         {
+            session.lapse = None;
             session.confirmed = false;
             session.heard = now;
             session.replaced = false;
@@ -393,6 +396,7 @@ impl Sessions {
     /// oldest of too many lapsed ones.
     pub fn due_to_end(&self, now: Duration, timeout: Duration, reclaim: Duration) -> Vec<SessionId> {
         let mut by_age: Vec<_> = self.sessions.iter().collect();
+        // The active sessions sort first, and then the lapsed ones from the most recent to the oldest.
         by_age.sort_by_key(|(_, session)| session.lapse.map(|_| session.lapsed_for(now)));
         let mut lapsed = BTreeMap::new();
         let mut due = Vec::new();

@@ -28,6 +28,7 @@ impl Registry {
         now: Duration,
     ) -> Option<ExtentSource> {
         stack.retain(|(_, row)| !row.is_uncommitted());
+        // Every chunk but the bottom one is a patch over the next. The source lists the patches from the bottom up.
         let patch = |[(chunk, row), (_, base)]: &[(ChunkId, ChunkRow); 2]| {
             Some(Patch {
                 chunk: *chunk,
@@ -38,8 +39,13 @@ impl Registry {
             })
         };
         let patches = stack.array_windows().rev().map(patch).collect::<Option<_>>()?;
-        let length = stack.first()?.1.valid_length;
-        let (chunk, row) = stack.pop().filter(|(_, bottom)| bottom.below.is_none())?;
+        let (_, top) = stack.first()?;
+        let length = top.valid_length;
+        let (chunk, row) = stack.pop()?;
+        let is_complete_stack = row.below.is_none();
+        if !is_complete_stack {
+            return None;
+        }
         let holders = self.holders(chunk, &row, now);
         let replicas = match row.layout.code() {
             Some(code) => SourceReplicas::Shards { code, shards: holders },
@@ -79,7 +85,8 @@ impl Registry {
         reported.next().unwrap_or(row.committed)
     }
 
-    /// Returns the address and shard index of each server of a row that is up.
+    /// Returns the address and shard index of each server of a row that is up. Those that have reported the version to
+    /// read, and are not in doubt, come first.
     fn holders(&self, chunk: ChunkId, row: &ChunkRow, now: Duration) -> Vec<(String, u8)> {
         let version = self.stored_version(chunk, row, now);
         let holders = row.layout.replicas(chunk).filter_map(|(server, replica)| {

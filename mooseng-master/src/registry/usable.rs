@@ -70,6 +70,7 @@ impl Space<'_> {
 
     /// Any set of the goal's expressions must fit on the servers that match one of them (Hall's condition).
     fn limit_by_labels(&self) -> u64 {
+        // This counts the copies that ask for each expression. A loose goal accepts any server, so it has none.
         let mut lots = BTreeMap::<&LabelExpression, usize>::new();
         for copy in self
             .goal
@@ -91,10 +92,13 @@ impl Space<'_> {
             let uses_others = servers.len() < replicas && self.strictness != Strictness::Strict;
             (!uses_others).then(|| self.limit(&servers, replicas))
         };
+        // The range covers every non-empty set.
         (1..1 << lots.len()).filter_map(limit_of_set).min().unwrap_or(u64::MAX)
     }
 
-    /// Returns the bytes of each of this many replicas that fit on these servers.
+    /// Returns how many bytes one replica can have in total, if each chunk puts `replicas` of them on these servers.
+    /// That is an equal share of the space, or less if the replicas must be apart by server, by the goal's rule or by
+    /// region.
     fn limit(&self, servers: &[&KnownServer], replicas: usize) -> u64 {
         let by_server = spread(servers.iter().map(|server| self.bytes(&[server])).collect(), replicas, 1);
         let by_rule =
@@ -138,7 +142,8 @@ fn spread(mut sizes: Vec<u64>, replicas: usize, most: usize) -> Option<u64> {
         return None;
     }
     sizes.sort_unstable_by_key(|size| std::cmp::Reverse(*size));
-    // The largest domains take as many replicas as they may, and the others must hold the rest.
+    // Suppose that the `large` largest domains take `most` replicas each. The other domains must then hold the
+    // remaining replicas, which gives a limit. The lowest over all values of `large` counts.
     let limit = |large: usize| {
         let rest = sizes[large..].iter().copied().fold(0, u64::saturating_add);
         rest / (replicas - large * most) as u64

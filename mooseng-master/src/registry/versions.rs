@@ -1,5 +1,8 @@
 //! Tracks the connected nodes and the format versions they support. Decides when the cluster's format version may rise, and which
 //! nodes are disconnected when it does (see `docs/design/masters.md`).
+//!
+//! A *survey* collects what the nodes support. In names, `level` stands for one format version and `levels` for the
+//! range that a node supports.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -255,6 +258,8 @@ impl NodeVersions {
         group: &Group,
         waited: Duration,
     ) -> Option<FormatVersion> {
+        // The survey is complete if it lacks no registered node, and no connected one that it has not counted supports
+        // less.
         let is_complete =
             survey.missing.is_empty() && self.0.values().all(|node| node.levels.highest() >= survey.highest);
         let has_masters = self.survey_masters(group).missing.is_empty();

@@ -3,6 +3,9 @@
 //! **The deletion rule**: a copy is removed from the row or quarantined only while the wanted number of copies
 //! exist, each *verified* under this leader. A lost or stale copy is removed from the row as long as a good one exists,
 //! but its data on the server is still subject to the rule.
+//!
+//! A copy is *listed* if the chunk's row names its server. A chunk is *quiet* if nothing was written since its commit,
+//! and no client can write it. In a step, the 0 beside a server is the index that stands for a full copy.
 
 use mooseng_types::{ChunkVersion, ServerId};
 
@@ -129,6 +132,8 @@ fn reconcile(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option
     if view.listed.iter().any(|(_, state)| state.may_return()) {
         return None;
     }
+    // The reconciliation begins on the first copy, unless a copy has adopted the reserved version and no writer has
+    // been granted a later one.
     let version = view.reserved.map(|reserved| reserved.version);
     let reconciled: Vec<_> = sources.into_iter().filter(|(_, has)| Some(*has) == version).collect();
     if reconciled.is_empty() || version != Some(view.granted) {
@@ -151,11 +156,14 @@ fn reconcile(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option
 /// Makes this copy authoritative. It must be verified, because any data it lacks is lost. Only one copy adopts a
 /// version; otherwise two differing copies could both pass for the chosen one.
 fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
+    // The reserved version can be used if it is still the last one granted, and no other copy was told to adopt it.
     let is_free = |reserved: &ReservedVersion| {
         reserved.version == view.granted && reserved.chosen.is_none_or(|chosen| chosen == server)
     };
+    if !is_verified {
+        return Step::Verify { copies: vec![(server, 0)] };
+    }
     match view.reserved.filter(is_free) {
-        _ if !is_verified => Step::Verify { copies: vec![(server, 0)] },
         None => Step::BeginReconcile { granted: view.granted },
         Some(ReservedVersion { version, .. }) => Step::Reconcile { server, version },
     }
@@ -168,12 +176,12 @@ fn adopt(view: &ChunkView) -> Option<Step> {
     {
         return Some(Step::Add { server, version: view.committed });
     }
-    let has_more = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
+    let may_have_uncommitted = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
     // An absent copy of a quiet chunk has nothing that another copy of its version lacks.
     let is_awaited = |state: &CopyState| {
         state.may_return() && !(view.is_quiet() && *state == CopyState::Away(Availability::Missed))
     };
-    let may_get_better_copy = view.listed.iter().any(|(_, state)| is_awaited(state) || has_more(state));
+    let may_get_better_copy = view.listed.iter().any(|(_, state)| is_awaited(state) || may_have_uncommitted(state));
     if may_get_better_copy {
         return None;
     }
@@ -215,10 +223,10 @@ fn rescue(view: &ChunkView) -> Option<Step> {
 fn salvage(view: &ChunkView) -> Option<Step> {
     let &(_, version) = view.salvage.sources.first()?;
     let sources = view.salvage.sources.clone();
-    let has_one = view.unlisted.iter().any(|(_, state)| matches!(state, CopyState::Good { .. }));
+    let has_good_unlisted = view.unlisted.iter().any(|(_, state)| matches!(state, CopyState::Good { .. }));
     match view.salvage.target {
         Some(server) => Some(Step::Refetch { server, sources }),
-        None => (version == view.committed && !has_one).then_some(Step::Fetch { sources }),
+        None => (version == view.committed && !has_good_unlisted).then_some(Step::Fetch { sources }),
     }
 }
 
@@ -233,8 +241,8 @@ fn first_in_doubt(view: &ChunkView) -> Option<&(ServerId, CopyState)> {
 
 /// Adds a good unlisted copy of the committed version to the row, verifying it first.
 fn add_unlisted(view: &ChunkView, is_accepted: impl Fn(ServerId) -> bool) -> Option<Step> {
-    let welcome = view.unlisted.iter().filter(|(server, _)| is_accepted(*server));
-    let good = welcome.filter_map(|&(server, state)| match state {
+    let accepted = view.unlisted.iter().filter(|(server, _)| is_accepted(*server));
+    let good = accepted.filter_map(|&(server, state)| match state {
         CopyState::Good { version, verified } if version == view.committed => {
             Some((server, version, verified))
         }
@@ -270,6 +278,7 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
         return None;
     }
 
+    // This copy moves to another disk of its own server.
     if let Some(&server) = view.moves.inside.first() {
         return Some(Step::Refetch { server, sources });
     }

@@ -1,4 +1,6 @@
 //! Classifies chunkservers by how long they have been absent.
+//!
+//! A server's *standing* is its `Availability`. The values order from present to longest absent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

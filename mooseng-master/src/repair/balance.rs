@@ -125,7 +125,7 @@ impl Fills {
         }
     }
 
-    /// Returns the servers that are too full relative to some other one, the fullest first.
+    /// Returns the servers that are more than `percent` percentage points fuller than the emptiest, the fullest first.
     pub(crate) fn overfull(&self, percent: u64) -> Vec<ServerId> {
         let Some(least) = self.0.values().map(|fill| fill.share()).min() else { return Vec::new() };
         let mut overfull: Vec<_> = self.0.iter().map(|(server, fill)| (fill.share(), *server)).collect();
@@ -144,10 +144,11 @@ impl Fills {
     ) -> Option<ServerId> {
         let source = *self.0.get(&from)?;
         let is_worth_while = |target: Fill| {
-            // Compare products, because a rounded share could make a copy move back.
-            let left = u128::from(source.used_bytes.saturating_sub(bytes)) * u128::from(target.total_bytes);
-            let grown = u128::from(target.used_bytes.saturating_add(bytes)) * u128::from(source.total_bytes);
-            source.share() > target.share() + percent * 100 && left >= grown
+            // The source must not end up emptier than the target. The two shares are compared by cross-multiplying,
+            // because a rounded share could make a copy move back.
+            let source_after = u128::from(source.used_bytes.saturating_sub(bytes)) * u128::from(target.total_bytes);
+            let target_after = u128::from(target.used_bytes.saturating_add(bytes)) * u128::from(source.total_bytes);
+            source.share() > target.share() + percent * 100 && source_after >= target_after
         };
         let worthy = self.0.iter().filter(|(server, fill)| **server != from && is_worth_while(**fill));
         let mut worthy: Vec<_> = worthy.map(|(server, fill)| (fill.share(), *server)).collect();

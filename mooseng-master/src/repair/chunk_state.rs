@@ -100,7 +100,9 @@ impl<'a> Inspector<'a> {
                 // Once the file is idle, the chunk returns to full copies to be merged with its patch, if the patch is
                 // large or another code is wanted.
                 let is_due = view.wanted != code || state.shared_chunks().merge_pays(patch);
-                view.wanted.take_if(|_| is_due && state.goals().is_idle(row.inode, now));
+                if view.wanted.is_some() && is_due && state.goals().is_idle(row.inode, now) {
+                    view.wanted = None;
+                }
             }
             if state.cuts().is_layout_pinned(&row) {
                 view.wanted = code;
@@ -139,13 +141,8 @@ impl<'a> Inspector<'a> {
             !holes_to_confirm(state, &row).is_empty() && ledger.confirmed_holes(chunk).is_none();
         view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);
-        self.apply_goals(
-            (chunk, &row),
-            &full,
-            &reported,
-            transfer(registry, ledger, chunk, &replicas),
-            &mut view,
-        );
+        let balancing = transfer(registry, ledger, chunk, &replicas);
+        self.apply_goals((chunk, &row), &full, &reported, balancing, &mut view);
         self.separate_copies(chunk, &row, &full, &mut view);
         distrust_lost_writes(state, chunk, &mut view);
         let shards = has_shards.then(|| Box::new(shards()));
@@ -218,8 +215,9 @@ pub(crate) fn holes_to_confirm(state: &MetaState, row: &ChunkRow) -> ByteRanges 
     if state.format_version() >= FormatVersion::SITES { row.holes.clone() } else { ByteRanges::new() }
 }
 
-/// Has a chunk reconciled if a history that a restore has lost may have written to its copies. That lifts its version
-/// to the floor, which makes all other copies stale.
+/// Has a chunk reconciled if its copies may contain writes from a *lost history*: the changes that a restore of the
+/// metadata has undone. Reconciling lifts its version to `floor`, above all of that history's, which makes the other
+/// copies stale.
 fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView) {
     let committed = view.committed;
     let floor = state.timelines().next_version(chunk, view.committed);
@@ -232,8 +230,8 @@ fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView)
     };
     let listed = versions(&view.listed);
     let unlisted = versions(&view.unlisted);
-    let is_lost = |version: &ChunkVersion| committed < *version && *version < floor;
-    if listed.iter().any(is_lost) {
+    let is_of_lost_history = |version: &ChunkVersion| committed < *version && *version < floor;
+    if listed.iter().any(is_of_lost_history) {
         // The first copy wins, and the highest version has the newest bytes.
         view.listed.sort_by_key(|(_, copy)| std::cmp::Reverse(copy.version()));
     }
@@ -244,10 +242,11 @@ fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView)
     let needs_repair = good < view.wanted.max(listed.len())
         || !view.moves.leaving.is_empty()
         || !view.moves.inside.is_empty();
+    // Listed copies with such a version cannot wait if the chunk needs repair, or if their versions differ.
     let is_urgent =
-        listed.iter().any(is_lost) && (needs_repair || listed.iter().min() != listed.iter().max());
+        listed.iter().any(is_of_lost_history) && (needs_repair || listed.iter().min() != listed.iter().max());
     let may_overwrite =
-        !state.timelines().timeline().holds_deletions && listed.iter().chain(&unlisted).any(is_lost);
+        !state.timelines().timeline().holds_deletions && listed.iter().chain(&unlisted).any(is_of_lost_history);
     view.differs |= !listed.is_empty() && !view.leased && (may_be_repeated || is_urgent || may_overwrite);
 }
 
@@ -315,7 +314,7 @@ fn shard_view(
         mode(server) != Some(ServerMode::Draining)
             && registry.get(*server).is_some_and(KnownServer::has_space_for_chunk)
     };
-    let (inside, outside): (Vec<_>, Vec<_>) =
+    let (to_other_disk, to_other_server): (Vec<_>, Vec<_>) =
         row.layout.replicas(chunk).filter(is_on_drained_disk).partition(|(server, _)| stays(server));
     let drained = listed.iter().map(|(server, _)| *server);
     let drained = drained.filter(|server| mode(server) == Some(ServerMode::Draining));
@@ -325,7 +324,7 @@ fn shard_view(
         let is_drained = copy.leaving || mode(server) == Some(ServerMode::Draining);
         is_drained && !stays(server) && !servers.contains(server)
     });
-    let drained = drained.chain(unwelcome.map(|(server, ..)| *server)).chain(crowded(&listed));
+    let leaving = drained.chain(unwelcome.map(|(server, ..)| *server)).chain(crowded(&listed));
     let transfer = transfer(registry, ledger, chunk, replicas)
         .filter(|transfer| row.layout.code().is_some() && !transfer.is_over(&servers, servers.len()));
     ShardView {
@@ -342,8 +341,8 @@ fn shard_view(
         differs: row.differs,
         is_patched_now: false,
         reserved: ledger.reserved(chunk),
-        leaving: drained.chain(outside.into_iter().map(|(server, _)| server)).collect(),
-        inside: inside.into_iter().map(|(_, replica)| replica.index()).collect(),
+        leaving: leaving.chain(to_other_server.into_iter().map(|(server, _)| server)).collect(),
+        inside: to_other_disk.into_iter().map(|(_, replica)| replica.index()).collect(),
         transfer: transfer.map(|transfer| (transfer.from, transfer.to)),
         clearing: None,
         obstacle: None,

@@ -12,6 +12,7 @@ use crate::registry::Registry;
 pub(super) fn candidates<'a>(servers: &[ServerId], registry: &'a Registry) -> Vec<Candidate<'a>> {
     let candidate = |server: &ServerId| {
         let candidate = registry.get(*server)?.candidate(*server);
+        // A tebibyte stands for ample space.
         Some(Candidate { free_bytes: 1 << 40, recently_given: 0, is_overloaded: false, ..candidate })
     };
     servers.iter().filter_map(candidate).collect()
@@ -28,7 +29,7 @@ pub(super) fn kept(goal: &Goal, servers: &[ServerId], registry: &Registry) -> Ve
         writer: None,
         seed: 0,
     };
-    // A goal may have a strictness of its own, which admits substitutes.
+    // A goal may have a strictness of its own, which admits servers that do not match. Those do not count here.
     choose(&ask).kept.iter().filter(|kept| kept.is_right).map(|kept| kept.server).collect()
 }
 
@@ -74,6 +75,7 @@ pub(super) fn needed(goals: &[Goal], servers: &[ServerId], registry: &Registry) 
         |servers: &[ServerId]| goals.iter().map(|goal| kept(goal, servers, registry).len()).sum::<usize>();
     let best = served(servers);
     let mut needed = servers.to_vec();
+    // Starting with the last, each server is left out if the goals are served as well without it.
     for spare in servers.iter().rev() {
         let rest: Vec<ServerId> = needed.iter().copied().filter(|server| server != spare).collect();
         if served(&rest) == best {

@@ -1,4 +1,6 @@
 //! Determines the goals that meet the storage classes of all files and snapshots that hold a chunk.
+//!
+//! Those files and snapshots are the chunk's *holders*.
 
 use mooseng_meta::ChunkRow;
 use mooseng_types::{ChunkId, Goal, InodeId, LabelExpression, ServerId, Strictness};
@@ -72,8 +74,10 @@ impl Inspector<'_> {
             return None;
         }
         let (class, state) = self.state.goals().class_in_use(file, self.now)?;
-        let goal = Some(class.goal(state).while_written())
-            .filter(|goal| !goal.copies().iter().any(LabelExpression::is_any))?;
+        let goal = class.goal(state).while_written();
+        if goal.copies().iter().any(LabelExpression::is_any) {
+            return None;
+        }
         let is_wanted = |id: &ServerId| {
             self.registry
                 .get(*id)

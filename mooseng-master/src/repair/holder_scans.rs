@@ -1,4 +1,6 @@
 //! Collects, a page at a time, the storage classes of chunks with more holders than one assessment may read.
+//!
+//! A chunk's *holders* are the files and snapshots that share it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,13 +82,13 @@ impl HolderScans {
     /// Begins the scan of a chunk without a result, or else of the next requested one after `repeated`, wrapping
     /// around.
     fn begin(&mut self) -> Option<Scan> {
-        let chunk = self.unknown.first().copied().or_else(|| {
-            let later = self.requested.range(
-                self.repeated.map_or(ChunkId::from_raw(0), |chunk| ChunkId::from_raw(chunk.raw() + 1))..,
-            );
-            self.repeated = later.chain(&self.requested).next().copied();
-            self.repeated
-        })?;
+        let chunk = if let Some(&chunk) = self.unknown.first() {
+            chunk
+        } else {
+            let from = ChunkId::from_raw(self.repeated.map_or(0, |chunk| chunk.raw() + 1));
+            self.repeated = self.requested.range(from..).chain(&self.requested).next().copied();
+            self.repeated?
+        };
         self.requested.remove(&chunk);
         Some(Scan { chunk, cursor: Vec::new(), found: HolderClasses::default() })
     }

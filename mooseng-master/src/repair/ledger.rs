@@ -198,7 +198,8 @@ impl Ledger {
     /// Records that a client waits to write an erasure-coded chunk, which must be decoded into full copies and stay so
     /// for a while.
     pub(crate) fn request_decode(&mut self, chunk: ChunkId, now: Duration) {
-        if self.decode_requests.insert(chunk, now + STAY_DECODED_FOR).is_none() {
+        let earlier_request = self.decode_requests.insert(chunk, now + STAY_DECODED_FOR);
+        if earlier_request.is_none() {
             self.mark(chunk, now);
         }
     }
@@ -253,14 +254,16 @@ impl Ledger {
     /// Records a chunk's tally, or `None` if it is not counted, and the urgency of its next step, or `None` if there is
     /// none.
     pub(crate) fn note(&mut self, chunk: ChunkId, tally: Option<Tally>, urgency: Option<Urgency>) {
+        // An administrator's choice of a copy applies only while the chunk has no good one.
         if tally.is_none_or(|tally| tally.live > 0) {
             self.accepted.remove(&chunk);
         }
-        if tally.is_none_or(|tally| tally.conditions().all(|condition| condition != Condition::Missing))
-            && !self.sought.contains(chunk)
-        {
+        let is_missing =
+            tally.is_some_and(|tally| tally.conditions().any(|condition| condition == Condition::Missing));
+        if !is_missing && !self.sought.contains(chunk) {
             self.encodings.remove(&chunk);
         }
+        // The table keeps a list for each chunk, which here has at most one tally.
         let before = self.tallies.update(chunk, |tallies| {
             let before = tallies.pop();
             tallies.extend(tally);
@@ -310,11 +313,11 @@ impl Ledger {
 
     fn uncount(&mut self, chunk: ChunkId, tally: Option<Tally>) {
         let Some(tally) = tally else { return };
-        let cell = (tally.wanted, tally.live);
-        if let Some(count) = self.matrix.get_mut(&cell) {
+        let key = (tally.wanted, tally.live);
+        if let Some(count) = self.matrix.get_mut(&key) {
             *count -= 1;
             if *count == 0 {
-                self.matrix.remove(&cell);
+                self.matrix.remove(&key);
             }
         }
         for condition in tally.conditions() {
@@ -348,7 +351,7 @@ impl Ledger {
 
     /// Chunks by copies wanted and live.
     pub(crate) fn matrix(&self) -> impl Iterator<Item = ((u8, u8), u64)> {
-        self.matrix.iter().map(|(cell, count)| (*cell, *count))
+        self.matrix.iter().map(|(key, count)| (*key, *count))
     }
 
     /// Returns the chunks after `after` that are in a condition.

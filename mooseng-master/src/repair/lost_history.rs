@@ -1,5 +1,8 @@
 //! Finds what a lost history has made of a chunk whose row was restored from a backup (`docs/design/restore.md`).
 //!
+//! The *lost history* is all that happened between the backup and its restore. The rows have forgotten it, but the
+//! chunkservers still have its results.
+//!
 //! A chunk that has only moved keeps its version, and ordinary repair finds it. Here the version has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,6 +115,8 @@ impl Inspector<'_> {
             // A writer or a reconciliation has already chosen the bytes.
             return None;
         }
+        // If a listed copy was rewritten, the row adopts the newest full copies. Nothing is left to do if it lists one
+        // of them already, and the change is on record or the chunk's bytes cannot have changed.
         if newer.iter().any(|replica| is_listed(&replica)) {
             let version =
                 newer.iter().filter(|(_, index, _)| *index == 0).map(|(.., copy)| copy.version).max()?;
@@ -124,11 +129,13 @@ impl Inspector<'_> {
             let is_done = has_newest && (is_noted || self.never_changes(row));
             return if is_done { None } else { adopt_copies(&newer, version).map(Search::Next) };
         }
+        // All newer replicas are unlisted. They are not needed while the chunk can be read as the backup has it.
         if has_committed_data(row, &others) && !self.has_lost_patch(chunk, row) {
             return None;
         }
 
         let versions: BTreeSet<ChunkVersion> = newer.iter().map(|(.., copy)| copy.version).collect();
+        // The newest usable version is adopted, as full copies if possible and otherwise as shards.
         let step = versions.into_iter().rev().find_map(|version| match adopt_copies(&newer, version) {
             Some(step) if !self.state.timelines().has_new_patch(chunk, row) => Some(step),
             _ => self.adopt_shards(chunk, row, &newer, version),
@@ -139,7 +146,8 @@ impl Inspector<'_> {
         match self.secure_patch(chunk, row) {
             // The chunk stays missing until the upgrade, rather than lose the patch's bytes.
             Some(Search::Next(_)) if self.state.format_version() < FormatVersion::INTEGRITY => None,
-            first => first.or(Some(Search::Next(step))),
+            Some(preceding) => Some(preceding),
+            None => Some(Search::Next(step)),
         }
     }
 
@@ -183,6 +191,7 @@ impl Inspector<'_> {
             .filter(|(_, index, copy)| *index > 0 && copy.version == version && !copy.in_doubt);
         let shards: BTreeMap<u8, ServerId> = shards.map(|(server, index, _)| (*index, *server)).collect();
         let Encoding { answered, code, chunk_length } = self.ledger.encoding(chunk, version);
+        // `answered` has a bit for each shard that has described its encoding. The others are asked first.
         let silent = shards.iter().filter(|(index, _)| answered & (1 << **index) == 0);
         let silent: Vec<_> = silent.map(|(index, server)| (*server, *index)).collect();
         if !silent.is_empty() {
@@ -194,9 +203,9 @@ impl Inspector<'_> {
         // lacks the shard, and rebuilds it.
         let mut unused =
             self.registry.iter().map(|(id, _)| id).filter(|id| shards.values().all(|shard| shard != id));
-        let any = *shards.values().next()?;
+        let fallback = *shards.values().next()?;
         let servers = (1..=code.shards())
-            .map(|index| shards.get(&index).copied().or_else(|| unused.next()).unwrap_or(any));
+            .map(|index| shards.get(&index).copied().or_else(|| unused.next()).unwrap_or(fallback));
         let layout = Layout::Striped(Stripe::new(code.data(), code.parity(), servers.collect())?);
         // A write would have taken the next version. A truncation takes none, but shortens what is encoded.
         let is_unchanged = row.layout.code().is_none()

@@ -18,7 +18,8 @@ const WAIT: Duration = Duration::from_secs(5);
 const WAIT_IF_SURPLUS: Duration = Duration::from_secs(30);
 /// The maximum time that writers wait at the first attempt.
 const HELD_MAX: Duration = Duration::from_secs(10);
-/// The same at later attempts while a copy is being fetched. On a slow link, it would otherwise never be complete.
+/// The maximum time that writers wait at later attempts while a copy is being fetched. On a slow link, the copy would
+/// otherwise never be complete.
 const HELD_WHILE_FETCHING_MAX: Duration = Duration::from_secs(60);
 /// The time for adding a fetched copy to the row.
 const HELD_AFTER_FETCH: Duration = Duration::from_secs(2);
@@ -51,6 +52,7 @@ impl Quiescer {
             Urgency::TooMany => WAIT_IF_SURPLUS,
         };
         let need = self.0.entry(chunk).or_insert(Need { due: now + patience, held: None, failed: 0 });
+        // A more urgent need brings the first attempt forward, but never shortens the pause after a failed one.
         if need.failed == 0 {
             need.due = need.due.min(now + patience);
         }
@@ -59,6 +61,7 @@ impl Quiescer {
     /// Records that a copy of a held chunk is being fetched. From the second attempt on, this extends the hold.
     pub(crate) fn await_fetch(&mut self, chunk: ChunkId, now: Duration) {
         if let Some(Need { due, held: Some(until), failed: 1.. }) = self.0.get_mut(&chunk) {
+            // The hold lasts a little beyond the fetch, up to its limit, and is never shortened.
             *until = (now + HELD_AFTER_FETCH).min(*due + HELD_WHILE_FETCHING_MAX).max(*until);
         }
     }

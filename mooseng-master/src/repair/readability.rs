@@ -37,7 +37,7 @@ impl Readability {
         now: Duration,
     ) -> Self {
         let Some(row) = state.chunk(chunk) else { return Self::Readable };
-        let is_reported = !row.is_uncommitted() && !ledger.awaits_report(chunk, now);
+        let are_reports_due = !row.is_uncommitted() && !ledger.awaits_report(chunk, now);
         let is_current = |server: ServerId, replica: ReplicaId| {
             registry.copy(server, replica).is_some_and(|copy| copy.version >= row.committed)
         };
@@ -46,7 +46,8 @@ impl Readability {
                 let is_overdue = ledger.availabilities.of(id) == Availability::Gone;
                 return if is_overdue { Self::Overdue } else { Self::Away };
             };
-            if !is_reported || !server.has_reported(chunk.cell()) || is_current(id, replica) {
+            // A replica counts as readable unless its server should have reported the committed version, and has not.
+            if !are_reports_due || !server.has_reported(chunk.cell()) || is_current(id, replica) {
                 return Self::Readable;
             }
             // Another server may have adopted the disk.

@@ -1,4 +1,7 @@
 //! Repair across regions: finds the chunks that depend on one region, and the moves that end or avoid that.
+//!
+//! The *span* of some servers is the number of data regions that they are in, counted up to two. A server *widens* a
+//! set if adding it raises the span.
 
 use mooseng_meta::{ChunkRow, Protection, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Goal, ReplicaId, ServerId};
@@ -56,6 +59,7 @@ impl Moves {
         let widens = |rest: &[ServerId], server: &ServerId| {
             registry.span(rule, rest.iter().chain([server])) > registry.span(rule, rest)
         };
+        // A copy is needed if the span would fall without it.
         self.needed = listed.iter().copied().filter(|server| widens(&without(&[*server]), server)).collect();
         let staying = without(&self.leaving);
         // A move for the sake of labels is dropped if the staying copies are in fewer than two regions, and no matching
@@ -70,13 +74,16 @@ impl Moves {
         let can_help = |server| takes_data(rule, registry.region_of(server)) && widens(listed, &server);
         self.is_exposed = span < 2 && in_service(registry).any(can_help);
         if self.is_exposed && self.leaving.is_empty() {
-            let mut by_worth = self.spare.iter().chain(listed.iter().rev());
-            self.leaving.extend(by_worth.find(|server| !self.needed.contains(server)));
+            // One copy that is not needed leaves, a spare one if possible, and any server in service may replace it.
+            let mut least_useful_first = self.spare.iter().chain(listed.iter().rev());
+            self.leaving.extend(least_useful_first.find(|server| !self.needed.contains(server)));
             let is_normal = |server: &ServerId| in_service(registry).any(|other| other == *server);
             self.welcome = unlisted.iter().copied().filter(is_normal).collect();
             self.only_matching = false;
         }
         let staying = without(&self.leaving);
+        // The replacement must add a region if the staying copies span fewer than the chunk has now, or than it can
+        // gain.
         self.must_widen = registry.span(rule, &staying) < span + usize::from(self.is_exposed);
         if self.must_widen {
             self.welcome.retain(|server| widens(&staying, server));
@@ -117,7 +124,12 @@ impl ShardView {
         // Counts how many of the servers can take one shard each within the limit per region.
         let room_on = |servers: &mut dyn Iterator<Item = ServerId>| {
             let mut room = ShardRoom::new(rule, code);
-            servers.filter(|server| room.take(registry.region_of(*server))).count()
+            let mut fitting = 0;
+            for server in servers {
+                let fits = room.take(registry.region_of(server));
+                fitting += usize::from(fits);
+            }
+            fitting
         };
         let has_room = room_on(&mut in_service(registry)) >= usize::from(code.shards());
         if self.code.is_none() {
@@ -128,6 +140,7 @@ impl ShardView {
             return;
         }
         let listed: Vec<ServerId> = self.listed.iter().map(|(server, _)| *server).collect();
+        // The chunk returns to full copies if neither the servers in service nor its present ones keep to the limit.
         if !has_room && room_on(&mut listed.iter().copied()) < listed.len() {
             self.wanted = None;
             return;
@@ -145,6 +158,7 @@ impl ShardView {
             }
         }
         self.leaving.extend(excess);
+        // An unlisted shard is no replacement if its region has no room for another.
         let is_unwelcome =
             |server: &ServerId| !listed.contains(server) && !room.has(registry.region_of(*server));
         if self.transfer.is_none() {

@@ -16,7 +16,7 @@ fn seems_old(state: CopyState) -> bool {
 }
 
 impl Inspector<'_> {
-    /// Counts the listed copies as good whose reports may be on their way.
+    /// Counts a listed copy that seems lost or stale as good, if its report may still be on its way.
     pub(super) fn allow_for_reports(self, chunk: ChunkId, view: &mut ChunkView) {
         for (server, state) in view.listed.iter_mut().filter(|(_, state)| seems_old(*state)) {
             let is_in_time = || match self.unmet(chunk, *server) {
@@ -35,6 +35,7 @@ impl Inspector<'_> {
         if !self.ledger.awaits_report(chunk, self.mono) {
             return Vec::new();
         }
+        // A chunk that is known to be lost gets no time for reports.
         let due = if self.is_known_lost(chunk) { self.mono } else { self.mono + lag };
         let old = view.listed.iter().filter(|(_, state)| seems_old(*state)).map(|(server, _)| server);
         let expect = |&server: &ServerId| {

@@ -24,8 +24,10 @@ impl Inspector<'_> {
         let Some(&(absent, _)) = view.listed.iter().find(|(_, state)| !is_good(*state)) else { return };
         let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
         let suits = |to| is_no_worse(goals, &listed, absent, to, self.registry);
-        view.unlisted
-            .retain(|(server, state)| !has_returned(*state) || !self.has_better(*server, &listed, suits));
+        view.unlisted.retain(|(server, state)| {
+            let is_hidden = has_returned(*state) && self.has_better(*server, &listed, suits);
+            !is_hidden
+        });
     }
 
     /// Does the same for shards, while the chunk has enough.
@@ -36,10 +38,12 @@ impl Inspector<'_> {
         }
         let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
         let absent: Vec<u8> =
-            (1..).zip(&view.listed).filter(|(_, copy)| !is_good(copy.1)).map(|(index, _)| index).collect();
+            (1..).zip(&view.listed).filter(|(_, (_, state))| !is_good(*state)).map(|(index, _)| index).collect();
         view.unlisted.retain(|&(server, index, state)| {
             let suits = |to| is_shard_no_worse(goal, code, &listed, index, to, self.registry);
-            !has_returned(state) || !absent.contains(&index) || !self.has_better(server, &listed, suits)
+            let is_hidden =
+                has_returned(state) && absent.contains(&index) && self.has_better(server, &listed, suits);
+            !is_hidden
         });
     }
 

@@ -29,7 +29,8 @@ impl<'a> Spread<'a> {
         let host = |server: &ServerId| registry.get(*server).map(|known| known.location().host);
         let is_crowded =
             |server| servers.iter().filter(|other| host(other) == host(server)).count() > tolerated;
-        // Every assessment comes here, and few chunks need the table. No host can help a single copy.
+        // A chunk with a single copy tolerates no loss, wherever that is. Every assessment comes here, so the table is
+        // built only for the few crowded chunks.
         if tolerated == 0 || !servers.iter().any(is_crowded) {
             return None;
         }
@@ -204,6 +205,7 @@ impl Inspector<'_> {
     }
 
     /// Chooses among the moves that `allows` accepts. That check is costly, so the best targets are tried first.
+    /// `has_arrived` tells whether a server already has the replica, although the row does not list it.
     fn separation(
         self,
         chunk: ChunkId,
@@ -218,6 +220,7 @@ impl Inspector<'_> {
                 targets.push((self.readiness(id, has_arrived(id)), id));
             }
         }
+        // The best target is ready, has the replica already, is not avoided, and has the fewest replicas on its host.
         targets.sort_by_cached_key(|&(readiness, id)| {
             (
                 readiness,

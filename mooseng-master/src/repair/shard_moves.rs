@@ -23,9 +23,12 @@ impl Inspector<'_> {
         goal: &Goal,
         view: &mut ShardView,
     ) {
-        let Some(code) = goal.code().filter(|code| [view.wanted, view.code] == [Some(*code); 2]) else {
+        let Some(code) = goal.code() else { return };
+        if view.wanted != Some(code) || view.code != Some(code) {
             return;
-        };
+        }
+        // A move is planned only if none is running, no absent shard may return, and the good shards suffice for a
+        // read.
         let is_steady = view.transfer.is_none()
             && view.listed.iter().all(|(_, state)| !state.may_return())
             && view.listed.iter().filter(|(_, state)| is_good(state)).count() >= code.data().into();
@@ -98,8 +101,10 @@ impl Mover<'_> {
     fn drain_misplaced(&self) -> Option<(ServerId, ServerId)> {
         let ShardPlaces { goal, registry, .. } = &self.places;
         let listed = &self.view.listed;
-        let servers: Vec<ServerId> =
-            listed.iter().map(|(id, state)| is_good(state).then_some(*id)).collect::<Option<_>>()?;
+        if !listed.iter().all(|(_, state)| is_good(state)) {
+            return None;
+        }
+        let servers: Vec<ServerId> = listed.iter().map(|(id, _)| *id).collect();
         let misplaced = |servers: &[ServerId]| ShardPlaces::of(goal, servers, registry).misplaced().count();
         let is_uncounted = |shard: &usize| {
             let mut rest = servers.clone();
@@ -127,6 +132,7 @@ impl Mover<'_> {
         })
     }
 
+    /// Whether a server already has the shard at this position, although the row does not list it. Indexes start at 1.
     fn has_arrived(&self, shard: usize, id: ServerId) -> bool {
         self.view.unlisted.iter().any(|(server, index, state)| {
             (*server, usize::from(*index), state.version()) == (id, shard + 1, Some(self.view.committed))
@@ -146,7 +152,8 @@ impl Mover<'_> {
     fn is_eligible(&self, shard: usize, id: ServerId, server: &KnownServer) -> bool {
         let Inspector { state, registry, .. } = self.inspector;
         let places = &self.places;
-        // Its region may have room for this shard only, so an arrived one makes its server seem unwelcome.
+        // `leaving` also names servers whose unlisted shard exceeds their region's limit. The region may have room for
+        // just this shard, so a server that has received it does not count as leaving.
         let is_leaving = self.view.leaving.contains(&id) && !self.has_arrived(shard, id);
         let has_room = |(rule, code)| {
             let mut room = ShardRoom::new(rule, code);
@@ -155,6 +162,8 @@ impl Mover<'_> {
             }
             takes_data(rule, &server.place.region) && room.has(&server.place.region)
         };
+        // The last condition applies only while regions are protected: the server's region must then have room for the
+        // shard.
         server.mode_for(state.cells().home_region()) == ServerMode::Normal
             && !is_leaving
             && keeps_labels(&self.strict, self.view.listed[shard].0, id, registry)

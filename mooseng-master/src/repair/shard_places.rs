@@ -57,6 +57,7 @@ impl<'a> ShardPlaces<'a> {
         let free =
             Vec::from_iter(self.registry.iter().map(|(id, _)| id).filter(|id| !self.servers.contains(id)));
         let mut misplaced: Vec<usize> = self.misplaced().collect();
+        // Lost and leaving shards go first.
         misplaced.sort_by_key(|shard| self.servers[*shard] != VACANT);
         let move_to = |shard: usize, accepts: &dyn Fn(ServerId) -> bool| {
             let targets =
@@ -77,8 +78,10 @@ impl<'a> ShardPlaces<'a> {
                 && (fits(self.servers[other])
                     || holds_domain && (could_stay() || free.iter().any(|id| fits(*id))))
         };
+        // A misplaced shard moves straight into place if it can. Otherwise a breadth-first search finds a shard to move
+        // out of the way.
         let mut found = misplaced.iter().copied().find_map(into_place);
-        // Each pass looks at the shards that block those of the last.
+        // Each pass replaces `blocked` with the unseen shards that are in the way of its members.
         let mut blocked = misplaced.clone();
         let mut unseen = Vec::from_iter(0..self.servers.len());
         while found.is_none() && !blocked.is_empty() {

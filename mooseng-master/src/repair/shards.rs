@@ -69,11 +69,11 @@ impl ShardView {
     /// do not combine, so each code has its own version.
     pub(super) fn build(&self) -> Option<ChunkVersion> {
         let reserved = self.reserved?;
-        let should_continue = match self.code {
+        let is_still_valid = match self.code {
             Some(_) => true,
             None => self.committed.next() == self.granted && reserved.code == self.wanted,
         };
-        let is_untouched = !self.leased && !self.differs && should_continue;
+        let is_untouched = !self.leased && !self.differs && is_still_valid;
         // A copy that has adopted the version is not a valid source for the shards.
         let is_free = reserved.version == self.granted && reserved.chosen.is_none();
         let is_new = self.committed < self.granted && is_free;
@@ -97,7 +97,8 @@ impl ShardView {
         self.code.is_some() && self.good().any(|(_, other)| other == index)
     }
 
-    /// Like [`Self::unlisted`] for the committed version, limited to servers with no other shard in use.
+    /// Returns the servers with a good unlisted shard of this index and the committed version, and whether each is
+    /// verified. Servers with another shard in use are left out.
     fn spare(&self, index: u8) -> impl Iterator<Item = (ServerId, bool)> {
         self.unlisted(index, self.committed)
             .filter(|(server, _)| self.good().all(|(other, _)| other != *server))
@@ -127,7 +128,8 @@ impl ShardView {
     }
 
     /// Matches the shards built under a new version to distinct servers, covering as many shards as possible. A server
-    /// may have several if it was assigned another shard earlier.
+    /// may have several if it was assigned another shard earlier. Returns the server of each index, and whether its
+    /// shard is verified.
     pub(crate) fn spread(&self, version: ChunkVersion) -> BTreeMap<u8, (ServerId, bool)> {
         let shards: BTreeSet<u8> =
             self.unlisted.iter().map(|(_, index, _)| *index).filter(|index| *index > 0).collect();
@@ -185,7 +187,7 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
     let servers: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
     let agreement = if live == all { view.agreement(code, &servers, view.committed) } else { None };
     let agreement = agreement.unwrap_or(Agreement::All);
-    let is_wanted = view.wanted == Some(code) || view.is_patched_now;
+    let keeps_code = view.wanted == Some(code) || view.is_patched_now;
     let leaves =
         |server| view.leaving.contains(server) || view.transfer.is_some_and(|(from, _)| from == *server);
     let is_leaving = good.iter().any(|(server, _)| leaves(server));
@@ -197,8 +199,8 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
         (Condition::InDoubt, agreement != Agreement::All),
         (Condition::Misplaced, is_leaving || !view.inside.is_empty() || view.obstacle.is_some()),
     ];
-    let is_so = conditions.into_iter().filter_map(|(condition, is_so)| is_so.then_some(condition));
-    let tally = Tally::with(all, live, is_so);
+    let applying = conditions.into_iter().filter_map(|(condition, applies)| applies.then_some(condition));
+    let tally = Tally::with(all, live, applying);
     // A shard counts as lost once its server has reached `patience`. A chunk with no shard to spare waits less.
     let (patience, soon) = if live <= needed {
         (Availability::Missed, Availability::Away)
@@ -208,8 +210,9 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
     let lost = view.lost(patience);
     let step = if let Agreement::AllBut(shard) = agreement {
         quarantine_outlier(view, shard)
-    } else if !is_wanted && live >= needed {
-        // A client may be waiting to write the chunk, and there may be no server for the lost shards.
+    } else if !keeps_code && live >= needed {
+        // Decoding precedes any repair: a client may be waiting to write the chunk, and there may be no server for the
+        // lost shards.
         decode(view, code, good)
     } else if !lost.is_empty() && view.clearing.is_none() {
         replace(view, code, &lost, soon, good)
@@ -222,7 +225,7 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
     let urgency = match step {
         _ if agreement != Agreement::All => Urgency::Doubt,
         Some(Step::Quarantine { .. } | Step::Verify { .. }) => Urgency::TooMany,
-        _ if live <= needed || !is_wanted => Urgency::LastCopy,
+        _ if live <= needed || !keeps_code => Urgency::LastCopy,
         _ if live < all => Urgency::TooFew,
         _ => Urgency::Misplaced,
     };
@@ -237,6 +240,7 @@ pub(crate) fn next_encoding_step(view: &ShardView, next: Option<(Urgency, Step)>
     let is_complete = view.good().count() == view.listed.len() && view.listed.len() >= view.copies_wanted;
     // Copies that have adopted the new version are being reconciled.
     let is_untouched = view.listed.iter().all(|(_, state)| state.version() == Some(view.committed));
+    // An encoding that has begun goes on while the copies are untouched. A new one needs a chunk with no other work.
     let is_idle = match view.build() {
         Some(_) => is_untouched,
         None => next.is_none() && view.committed == view.granted,
@@ -318,6 +322,8 @@ fn move_away(view: &ShardView, code: Code, good: &[(ServerId, u8)]) -> Option<St
         let (_, index) = good.iter().find(|(server, _)| *server == from)?;
         Some((*index, Some(to)))
     };
+    // A clearing transfer comes first, then a leaving shard, then any other transfer. Without a `to`, placement
+    // chooses.
     let (index, to) = transferred(view.clearing).or(leaving).or_else(|| transferred(view.transfer))?;
     let is_accepted = |server| to.map_or(!view.leaving.contains(&server), |to| server == to);
     match view.spare(index).find(|(server, _)| is_accepted(*server)) {

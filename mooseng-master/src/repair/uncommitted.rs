@@ -25,7 +25,10 @@ impl Inspector<'_> {
     /// Like [`Self::uncommitted`], given the chunk's row.
     pub(crate) fn uncommitted_of(self, chunk: ChunkId, row: &ChunkRow) -> Option<Uncommitted> {
         let Self { state, registry, ledger, now, .. } = self;
-        let row = (row.is_uncommitted() && row.lease.is_some()).then(|| row.clone())?;
+        if !row.is_uncommitted() || row.lease.is_none() {
+            return None;
+        }
+        let row = row.clone();
         let good = CopyState::Good { version: row.granted, verified: false };
         let state_on = |server| good.or_away(ledger.availabilities.of(server));
         let replicas: Vec<_> = row
@@ -33,6 +36,7 @@ impl Inspector<'_> {
             .replicas(chunk)
             .map(|(server, replica)| (server, replica.index(), state_on(server)))
             .collect();
+        // While the regions recover, a chunk that depends on one of them must move to another.
         let is_exposed = state.regions().protection().is_some_and(|rule| {
             *rule.state == RegionState::Recovering
                 && !registry.survives(rule, chunk, &row.layout, |_, _| true)

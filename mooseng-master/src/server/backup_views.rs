@@ -1,4 +1,6 @@
 //! Holds the store views of running backups, and reads their pages on other threads.
+//!
+//! A *view* is a cell's store frozen at one moment, from which all pages of one backup are read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +27,8 @@ const REQUESTS_MAX: usize = 8;
 /// A view keeps replaced rows on the disk, so an idle one ends.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 
-/// A tail is closed within 6 s, unless its servers are down. A backup then goes on without its length.
+/// How long a view waits for open tails, whose lengths only the chunkservers know. A tail is closed within 6 s, unless
+/// its servers are down. A backup then goes on without its length.
 const TAILS_WAIT: Duration = Duration::from_secs(10);
 
 /// The views by backup and cell, each with the time of its last use.
@@ -93,7 +96,8 @@ impl Server {
         let has_ended = |_: &_, (_, used): &mut (_, Duration)| now.mono > *used + IDLE_MAX;
         let ended: Vec<_> = self.backup_views.views.lock().extract_if(.., has_ended).collect();
         if !ended.is_empty() {
-            // The last user of a replaced store closes it, which blocks.
+            // The last user of a replaced store closes it, which blocks, so another thread drops the views. If no
+            // thread can be started, they are dropped here.
             drop(self.threads.spawn("backup-page", move || drop(ended)));
         }
     }
@@ -151,6 +155,7 @@ impl Server {
         let views = Arc::clone(&self.backup_views.views);
         let inbox = Arc::clone(&self.inbox);
         let key = (body.id.clone(), cell);
+        // The lookup also renews the view's time of last use.
         let pages = views.lock().get_mut(&key).map(|(pages, used)| {
             *used = now.mono;
             Arc::clone(pages)

@@ -53,7 +53,7 @@ impl Drop for Running {
 
 impl Backups {
     pub(super) fn new(config: &Config, to_peer: &Caller, now: Duration) -> Self {
-        // Without a master's id, a connection is not taken for one of Raft.
+        // The Hello carries no master's id, so that the receiver does not take the connection for a Raft link.
         let caller = to_peer.with_hello(pb::Hello { node_id: 0, ..to_peer.hello.clone() });
         let key = BackupKey::new(config.secret.bytes());
         Self { key, caller, started: now, schedule: Schedule::default(), running: None, failed: Vec::new() }
@@ -112,6 +112,8 @@ impl Server {
             let message = "the chunkservers' backups stay unchanged until `mooseng cluster confirm-restore`: back up to a file meanwhile";
             return Err(CallError::Rejected { message: message.into() });
         }
+        // The first call registers the run, so that it can begin at once. The second returns its result, or `None`
+        // while it has not ended.
         self.backups.schedule.request(request.run);
         self.schedule_backups(now);
         let (objects, objects_expected) =
@@ -133,6 +135,7 @@ impl Server {
             self.backups.schedule = Schedule::default();
             self.core.service.cluster.backup = None;
         }
+        // This fails while this master cannot serve the root cell, and nothing is scheduled then.
         let Ok(situation) = self.backup_situation(now) else { return };
         self.backups.take_outcome(situation.now);
         if let Some(task) = self.backups.schedule.begin(&situation) {
@@ -157,6 +160,7 @@ impl Server {
         let service = &self.core.service;
         let groups = &self.core.groups;
         let state = service.backup_source(groups, CellId::ROOT, now.mono)?;
+        // The hash changes when a server or one of its working disks comes or goes.
         let mut hasher = DefaultHasher::new();
         let mut servers = 0;
         for (_, server) in service.cluster.registry.iter().filter(|(_, server)| server.is_up(now.mono)) {

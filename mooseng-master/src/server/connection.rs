@@ -163,15 +163,19 @@ impl Connection {
 
     /// Notes a join request. Returns `false` for any but the first, which bounds the work that a peer can cause.
     pub(super) fn begin_join(&mut self) -> bool {
-        !std::mem::replace(&mut self.joining, true)
+        let is_first = !self.joining;
+        self.joining = true;
+        is_first
     }
 
     /// Notes the offer of a policy. Returns `false` for any but the first.
     pub(super) fn begin_offer(&mut self) -> bool {
-        !std::mem::replace(&mut self.offering, true)
+        let is_first = !self.offering;
+        self.offering = true;
+        is_first
     }
 
-    /// Whether the peer has neither authenticated, nor asked to join, nor been counted as denied.
+    /// Whether the peer has neither authenticated, nor asked to join, nor offered a policy, nor been counted as denied.
     pub(super) fn is_unidentified(&self) -> bool {
         self.principal.is_none() && !self.joining && !self.offering && !self.denied
     }
@@ -181,6 +185,7 @@ impl Connection {
         self.principal.is_none() && self.opening.is_overdue(now)
     }
 
+    /// Records that the peer has authenticated, and the cell that its Hello names.
     pub(super) fn welcome(&mut self, (principal, admitted): (Arc<Principal>, Admitted), cell: u32) {
         self.cell = cell;
         tracing::debug!(peer = %self.peer, ?principal, "connected");
@@ -215,7 +220,8 @@ impl Connection {
     /// Leaves the rest of the input for a later turn, and returns whether there is any. `rest` is the result of the last
     /// [`Connection::fill`].
     pub(super) fn postpone_frames(&mut self, rest: ReadState) -> bool {
-        // Data may arrive meanwhile, and its event finds the connection queued already.
+        // Data may arrive meanwhile, and its event finds the connection queued already. So unless the socket has ended,
+        // it is assumed to have more.
         let rest = if rest == ReadState::End { rest } else { ReadState::More };
         self.postponed = if self.stream.input().is_empty() { None } else { Some(rest) };
         self.postponed.is_some()

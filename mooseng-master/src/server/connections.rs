@@ -22,8 +22,8 @@ use crate::registry::sessions::ClientId;
 
 /// How long a client's connection without a session may be idle.
 const IDLE_MAX: Duration = Duration::from_secs(20);
-/// How long it must have been idle to give way to a new one. A client takes a close before its first request for a
-/// failure of the master.
+/// How long such a connection must have been idle to give way to a new one. If it were closed before its first request,
+/// the client would take that for a failure of the master.
 const IDLE_MIN: Duration = Duration::from_secs(1);
 /// The connections closed per tick for being idle, and those examined to find each.
 const EVICTIONS_MAX: usize = 32;
@@ -44,6 +44,7 @@ pub(super) struct Connections {
     /// the connection reaches the front, so a request costs no update.
     evictable: BTreeSet<(Duration, Token)>,
     ready: Ready,
+    /// The number of the next connection's token.
     next: usize,
     /// The connections accessed since the last flush. No other has output to flush.
     touched: Vec<Token>,
@@ -102,7 +103,8 @@ impl Connections {
         max: u32,
         now: Duration,
     ) -> Result<(), CallError> {
-        let role = peer.0.role;
+        let (principal, _) = &peer;
+        let role = principal.role;
         if let Some((&mut open, limit)) = self.count_of(role)
             && open >= limit
         {
@@ -113,7 +115,7 @@ impl Connections {
             return Err(CallError::Unavailable { message });
         }
         let Some(connection) = self.open.get_mut(&token) else { return Ok(()) };
-        self.limiter.admit(&peer.0, max)?;
+        self.limiter.admit(principal, max)?;
         self.limiter.end(connection.peer().ip(), token.0 as u64);
         connection.welcome(peer, cell);
         connection.record_use(now);
@@ -160,7 +162,10 @@ impl Connections {
     /// Takes the least recently used evictable connection, if it has been idle for this long.
     fn take_least_recent(&mut self, now: Duration, idle: Duration) -> Option<Token> {
         for _ in 0..EXAMINED_MAX {
-            self.evictable.first().filter(|(listed_at, _)| *listed_at + idle <= now)?;
+            let is_oldest_due = self.evictable.first().is_some_and(|(listed_at, _)| *listed_at + idle <= now);
+            if !is_oldest_due {
+                return None;
+            }
             let (listed_at, token) = self.evictable.pop_first()?;
             let Some(connection) = self.open.get_mut(&token) else { continue };
             let used_at = connection.idle_since().unwrap_or(now);
@@ -219,6 +224,8 @@ impl Connections {
     /// Returns the connections whose handshake has timed out.
     pub(super) fn take_overdue(&mut self, now: Duration) -> Vec<Token> {
         let open = &self.open;
+        // Connections leave the front of the queue once they are closed, authenticated or overdue. Only the overdue
+        // ones are still unauthenticated afterwards.
         let is_done = |token: &mut Token| {
             open.get(token)
                 .is_none_or(|connection| connection.principal().is_some() || connection.is_overdue(now))

@@ -20,7 +20,8 @@ impl InFlight {
     /// Records the arrival of a request that expects a reply.
     pub(super) fn enter(&mut self, metrics: &RpcMetrics, header: Header, now: Duration) {
         let entered = metrics.enter(header.kind, now);
-        // Two requests with one number are indistinguishable, and those beyond the limit are not tracked.
+        // A request whose reply cannot be matched counts as lost at once. That is the earlier of two with one number,
+        // or a new one beyond the limit.
         let untracked =
             if self.0.len() < WAITING_MAX { self.0.insert(header.request, entered) } else { Some(entered) };
         if let Some(untracked) = untracked {

@@ -82,7 +82,7 @@ pub(super) struct Link {
     connection: Option<Connection>,
     /// The next attempt, if the last has failed in a way that another transport or credential may avoid.
     next_attempt: Option<Dial>,
-    /// When to dial, or to dial again, unless it is connected.
+    /// Without a connection, when to dial next. During an attempt, when the socket must have connected.
     try_again: Duration,
     /// Whether a connection or an attempt has ended since the last call of `take_loss`.
     lost: bool,
@@ -168,9 +168,9 @@ impl Link {
 
     pub(super) fn event(&mut self, event: &Event, registry: &Registry, own: &dyn Fn() -> LocalState) {
         let Some(connection) = &mut self.connection else { return };
-        let mut welcome = None;
-        let advanced = connection.advance(event, registry, &self.address, own, &mut welcome);
-        if let Some(reply) = welcome {
+        let mut hello_reply = None;
+        let advanced = connection.advance(event, registry, &self.address, own, &mut hello_reply);
+        if let Some(reply) = hello_reply {
             // After a renumbering, one master may have the former address of another.
             // The number is 0 if the peer has not stated one.
             if ![0, self.id.number()].contains(&reply.master_number) {
@@ -202,7 +202,11 @@ impl Link {
             return;
         }
         match dial.retry(&self.address, error) {
-            Ok(()) => (self.next_attempt, self.try_again) = (Some(dial), Duration::ZERO),
+            // Another transport or credential may work, so the next attempt is due at once.
+            Ok(()) => {
+                self.next_attempt = Some(dial);
+                self.try_again = Duration::ZERO;
+            }
             Err(error) => {
                 self.log_unreachable(&format!("{:#}", anyhow::Error::new(error)));
                 self.paths.avoid(&self.address, path.socket);
@@ -274,14 +278,14 @@ impl Link {
 }
 
 impl Connection {
-    /// Handles a poll event. Sets `welcome` if it completes the handshake.
+    /// Handles a poll event. Sets `hello_reply` if it completes the handshake.
     fn advance(
         &mut self,
         event: &Event,
         registry: &Registry,
         peer: &str,
         own: &dyn Fn() -> LocalState,
-        welcome: &mut Option<pb::HelloReply>,
+        hello_reply: &mut Option<pb::HelloReply>,
     ) -> Result<(), CallError> {
         let failed = |source| TransportError::Io { action: "connect to", peer: peer.to_owned(), source };
         self.stream.event(event);
@@ -294,7 +298,7 @@ impl Connection {
             self.stage = Stage::Securing;
         }
         if event.is_readable() {
-            self.read(peer, own, welcome)?;
+            self.read(peer, own, hello_reply)?;
         }
         self.stream.flush(registry).map_err(failed)?;
         if matches!(self.stage, Stage::Securing) && !self.stream.is_handshaking() {
@@ -311,7 +315,7 @@ impl Connection {
     /// Queues a step of the handshake.
     fn send_step<R: Rpc>(&mut self, message: &R) {
         let header = Header { kind: R::KIND, request: 1, ..Header::default() };
-        // It is a few hundred bytes.
+        // Encoding fails only for an oversized message, and a handshake step is a few hundred bytes.
         if let Ok(bytes) = frame::encode(header, &message.encode_to_vec(), 0) {
             self.stream.send(&bytes);
         }
@@ -322,7 +326,7 @@ impl Connection {
         &mut self,
         peer: &str,
         own: &dyn Fn() -> LocalState,
-        welcome: &mut Option<pb::HelloReply>,
+        hello_reply: &mut Option<pb::HelloReply>,
     ) -> Result<(), CallError> {
         let peer = || peer.to_owned();
         for _ in 0..FILLS_MAX {
@@ -332,7 +336,7 @@ impl Connection {
                 .next_frame(BODY_MAX)
                 .map_err(|source| TransportError::Frame { peer: peer(), source })?;
             if let Some(frame) = frame {
-                *welcome = self.receive(&frame, own)?;
+                *hello_reply = self.receive(&frame, own)?;
             }
             match (rest, self.stream.take_error()) {
                 (ReadState::Nothing, _) => return Ok(()),

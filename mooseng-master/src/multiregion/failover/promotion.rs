@@ -9,6 +9,8 @@
 //!
 //! The stage is in the cell's log. A new leader has lost only the timer and the mounts' answers, which they repeat. The
 //! primary's log alone decides a planned promotion, so it never has two writable cells.
+//!
+//! A *role* names the primary of a junction. Of two roles, the greater one is in force.
 
 mod departure;
 #[cfg(test)]
@@ -112,6 +114,7 @@ impl Promotion {
                 let (silent, failed) = self.unflushed(view.sessions, own.attempt);
                 let problem =
                     [silent.clone(), failed].into_iter().flatten().reduce(|a, b| format!("{a}; {b}"));
+                // The cell has been deposed already, so a failed flush cannot abort anything and is only reported.
                 (silent.is_none() || waited >= FLUSH_TIMEOUT)
                     .then_some(Step { command: RoleCommand::Freeze(own.attempt), problem })
             }
@@ -147,7 +150,8 @@ impl Promotion {
                 }
             };
         }
-        // Even a mirror that lacks nothing must have been heard since the primary became read-only.
+        // Even a mirror that lacks nothing must have been heard since the primary became read-only, so its report must
+        // be younger than this stage.
         let is_ready = view
             .successor
             .is_some_and(|(report, age)| age < waited && report.role == own.role && report.is_complete);

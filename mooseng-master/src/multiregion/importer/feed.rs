@@ -31,7 +31,7 @@ pub(crate) struct Feed {
     /// that number changes.
     exhausted_at: Option<u64>,
     backlog: VecDeque<WantedExtent>,
-    /// Where the current check continues.
+    /// Where the current check continues; `None` between checks.
     checked: Option<Position>,
     /// Whether the current check has found a lost chunk.
     has_found_loss: bool,
@@ -61,7 +61,11 @@ impl Feed {
             importer.want(wanted);
         }
         let is_fed = self.exhausted_at == Some(records) && self.backlog.is_empty();
-        is_complete && is_fed && importer.jobs.is_empty() && self.check(round)
+        let is_all_imported = is_complete && is_fed && importer.jobs.is_empty();
+        if !is_all_imported {
+            return false;
+        }
+        self.check(round)
     }
 
     fn add(&mut self, wanted: Vec<WantedExtent>) {
@@ -73,6 +77,7 @@ impl Feed {
     /// all extents which found no loss.
     fn check(&mut self, round: &impl RoundExtents) -> bool {
         let mut wanted = round.wanted(self.checked, CHECK_MAX);
+        // A page that is not full is the last one, and leaves `None` here.
         self.checked = wanted.get(CHECK_MAX - 1).map(WantedExtent::position);
         wanted.retain(|extent| !round.is_staged(extent));
         self.has_found_loss |= !wanted.is_empty();

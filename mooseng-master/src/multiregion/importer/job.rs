@@ -1,4 +1,8 @@
 //! The import of one extent.
+//!
+//! A job has a chunk *staged* (allocated, but not yet part of a file), has one server *clone* the extent into it, has
+//! the other servers copy that, and commits it. The *link* is the connection to the source cell, whose bandwidth all
+//! jobs share.
 
 use std::time::Duration;
 
@@ -12,7 +16,8 @@ use crate::multiregion::extent_source::{CloneScope, ExtentSource};
 /// A command without a result is sent again after this time. A server ignores it while it is working on it.
 const RESEND: Duration = Duration::from_secs(5);
 /// The pause after the first failure, and the limit to which it doubles.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF_FIRST: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Another server is chosen after this many failures.
 const FAILURES_PER_SERVER: u32 = 3;
 /// After this many failures, local chunks are no longer used and the failures are reported.
@@ -120,6 +125,7 @@ impl Job {
         }
     }
 
+    /// Takes the source's answer that it expects no copy of the extent to return, if a location is being awaited.
     pub(super) fn lost(&mut self, now: Duration) {
         if self.locate_at.is_some() {
             self.problem = Some(ImportProblem::SourceLost);
@@ -162,6 +168,7 @@ impl Job {
                 self.stop(now, link);
                 return true;
             }
+            // The guard calls `omit`, which also adds the step that omits the file.
             _ if self.problem == Some(ImportProblem::SourceLost) && self.omit(link, plan) => return false,
             // Another member's round may install the wanted bytes at any time.
             _ if self.may_share() && view.is_unchanged(&self.wanted) => {
@@ -188,6 +195,8 @@ impl Job {
         let mut absent = with(Holding::Absent);
         let unknown = with(Holding::Unknown);
         absent.retain(|server| !self.avoid.contains(server));
+        // Once a server has the chunk, the clone is over and the others copy from it. Without such a server, the job
+        // waits while any holding is unknown, and otherwise clones.
         if !present.is_empty() {
             self.account(now, link, true);
             self.spread(now, chunk, present, &absent, plan);
@@ -225,6 +234,7 @@ impl Job {
         self.comparison = Comparison::Due;
         match view.place(&self.wanted, &self.avoid) {
             Ok(servers) => {
+                // Having servers ends a problem of placement. One that failed transfers have caused stays.
                 self.problem.take_if(|problem| *problem == ImportProblem::NoServer || self.failures == 0);
                 plan.steps.push(StageStep::Allocate(self.wanted, servers));
             }
@@ -240,8 +250,9 @@ impl Job {
                 } else if problem == ImportProblem::NoSpace {
                     self.obstacle = None;
                 }
-                if !self.omit(link, plan) {
-                    self.retry_at = now + BACKOFF.1 / 5;
+                let is_omitted = self.omit(link, plan);
+                if !is_omitted {
+                    self.retry_at = now + BACKOFF_MAX / 5;
                 }
             }
         }
@@ -404,6 +415,8 @@ impl Job {
         }
     }
 
+    /// Takes a server's report of a failure. While the further copies are being made, that server is only left out. A
+    /// failed clone is repeated after a pause.
     pub(super) fn failed(&mut self, now: Duration, server: ServerId, is_full: bool, link: &mut Link) {
         self.targets.clear();
         if self.copying_since.is_some() {
@@ -413,7 +426,7 @@ impl Job {
             return;
         }
         self.stop(now, link);
-        self.retry_at = now + BACKOFF.0.saturating_mul(1 << self.failures.min(8)).min(BACKOFF.1);
+        self.retry_at = now + BACKOFF_FIRST.saturating_mul(1 << self.failures.min(8)).min(BACKOFF_MAX);
         self.failures += 1;
         if is_full || self.failures.is_multiple_of(FAILURES_PER_SERVER) {
             self.avoid_server(server);

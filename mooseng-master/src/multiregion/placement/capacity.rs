@@ -46,6 +46,8 @@ pub(super) fn draw(tickets: &[Ticket], copies: usize, rng: &mut Rng) -> Vec<usiz
     let mut shares = Vec::with_capacity(tickets.len());
     share_out(tickets.to_vec(), copies as f64, 0, rng, &mut shares);
     let mut chosen = Vec::with_capacity(copies);
+    // The running sum starts at a random offset below 1. A server is chosen if its share carries the sum past an
+    // integer.
     let mut sum = rng.unit();
     for (server, share) in shares {
         let before = sum.floor();
@@ -59,6 +61,7 @@ pub(super) fn draw(tickets: &[Ticket], copies: usize, rng: &mut Rng) -> Vec<usiz
 
 /// Returns all servers in weighted random order (Efraimidis, Spirakis 2006).
 pub(super) fn order(tickets: &[Ticket], rng: &mut Rng) -> Vec<usize> {
+    // Each key is exponentially distributed with the weight as its rate, so heavier servers tend to sort first.
     let key = |ticket: &Ticket, unit: f64| -(1.0 - unit).ln() / ticket.weight;
     let mut keyed: Vec<(f64, usize)> =
         tickets.iter().map(|ticket| (key(ticket, rng.unit()), ticket.server)).collect();
@@ -93,6 +96,7 @@ fn share_out(
 /// Returns shares proportional to the weights. No share exceeds its size, nor the equal share rounded up unless the
 /// other sizes force that.
 fn fill(weights: &[f64], sizes: &[f64], copies: f64) -> Vec<f64> {
+    // `most` caps every share. It starts at the equal share, and rises until the capped sizes can hold all copies.
     let mut most = (copies / weights.len().max(1) as f64).ceil().max(1.0);
     while most < copies && sizes.iter().map(|size| size.min(most)).sum::<f64>() < copies {
         most += 1.0;

@@ -61,7 +61,8 @@ impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { asked, matching, full, overloaded, .. } = self;
         let number = self.copy + 1;
-        match (*matching, matching - full - overloaded) {
+        let available = matching - full - overloaded;
+        match (*matching, available) {
             (0, _) => write!(f, "copy {number} ({asked}): no running server has these labels"),
             (_, 0) => {
                 write!(
@@ -118,11 +119,14 @@ pub(super) fn explain(
     let is_taken = |placed: &Placed| request.taken.iter().any(|taken| taken.server == placed.server);
     let (mut kept, mut placed): (Vec<Placed>, Vec<Placed>) = placed.partition(is_taken);
     kept.sort_by_key(|kept| kept.copy);
+    // The sort is stable, so the shuffle decides the order of equally distant servers.
     rng.shuffle(&mut placed);
     placed.sort_by_key(|placed| placed.distance);
 
     let chosen = pairs.iter().map(|(_, server)| *server).filter(|server| *server >= request.taken.len());
     let all: Vec<usize> = (0..request.taken.len()).chain(chosen).collect();
+    // Whether a domain is crowded is judged against the servers that have a copy, and those that could take one and
+    // that the goal accepts.
     let is_usable = |server: usize| {
         all.contains(&server)
             || matches!(problem.uses[server], Use::Ready | Use::Reluctant)

@@ -68,11 +68,11 @@ pub(super) fn near(writer: &Place<'_>, ready: &[(usize, Candidate<'_>)]) -> Vec<
     let size = |candidate: &Candidate<'_>| u128::from(candidate.total_bytes >> 20);
     let used =
         |candidate: &Candidate<'_>| size(candidate).saturating_sub(u128::from(candidate.free_bytes >> 20));
-    let all: u128 = ready.iter().map(|(_, candidate)| size(candidate)).sum();
-    let all_used: u128 = ready.iter().map(|(_, candidate)| used(candidate)).sum();
-    // used / size <= all_used / all + FULLER_PERCENT / 100
+    let total_size: u128 = ready.iter().map(|(_, candidate)| size(candidate)).sum();
+    let total_used: u128 = ready.iter().map(|(_, candidate)| used(candidate)).sum();
+    // This is `used / size <= total_used / total_size + FULLER_PERCENT / 100`, without the divisions.
     let has_space = |candidate: &Candidate<'_>| {
-        used(candidate) * all * 100 <= (all_used * 100 + all * FULLER_PERCENT) * size(candidate)
+        used(candidate) * total_size * 100 <= (total_used * 100 + total_size * FULLER_PERCENT) * size(candidate)
     };
     let chosen = ready.iter().filter(|(_, candidate)| is_near(candidate) && has_space(candidate));
     chosen.filter(|(_, candidate)| candidate.latency != Some(AVOIDED)).map(|(at, _)| *at).collect()

@@ -33,6 +33,8 @@ pub fn check_goal(goal: &Goal, regions: &Regions) -> Result<(), String> {
         };
     };
     let (data, parity) = goal.copies().split_at(code.data().into());
+    // No region may hold more shards than the code can lose. Data and parity shards may have different labels, so each
+    // kind must also fit by itself.
     for shards in [goal.copies(), data, parity] {
         let open = open_to(shards);
         let most = usize::from(code.parity());
@@ -50,7 +52,8 @@ pub fn check_goal(goal: &Goal, regions: &Regions) -> Result<(), String> {
 /// Returns the number of distinct data regions among `regions`, counting only up to the two that full copies need.
 pub fn span<'r>(rule: Protection<'_>, regions: impl IntoIterator<Item = &'r str>) -> usize {
     let mut counted = regions.into_iter().filter(|region| rule.layout.holds_data(region));
-    counted.next().map_or(0, |first| 1 + usize::from(counted.any(|region| region != first)))
+    let Some(first) = counted.next() else { return 0 };
+    if counted.any(|region| region != first) { 2 } else { 1 }
 }
 
 /// Whether a server in this region may get new data. One without a known region may, but protects nothing.
@@ -75,6 +78,8 @@ pub fn choose_across(
     let all = among(&|_| true);
     let counted = among(&|region| rule.layout.holds_data(region));
     let near = among(&|region| rule.layout.holds_data(region) && !is_avoided(region));
+    // The narrower sets of candidates are tried first, and one that equals the next is skipped. A choice is accepted if
+    // it meets the goal fully and spans two regions.
     for (fewer, more) in [(&near, &counted), (&counted, &all)] {
         if fewer.len() < more.len() {
             let request = PlacementRequest { candidates: fewer, ..*request };
@@ -88,7 +93,8 @@ pub fn choose_across(
     let request = PlacementRequest { candidates: &all, ..*request };
     let mut choice = choose(&request);
     while span(rule, regions_of(&request, &choice.placed)) < 2 {
-        if !widen(&request, rule, &mut choice) {
+        let has_widened = widen(&request, rule, &mut choice);
+        if !has_widened {
             break;
         }
     }
@@ -128,10 +134,14 @@ fn widen(request: &PlacementRequest<'_>, rule: Protection<'_>, choice: &mut Choi
     };
     let spare = (0..choice.placed.len()).rev().find(adds_nothing);
     // The new server takes a copy that has no server, or else replaces the spare one, or else is an extra copy.
-    let slot = choice.missing.pop().map(|missing| (missing.copy, missing.asked));
-    let slot =
-        slot.or_else(|| spare.map(|at| choice.placed.remove(at)).map(|placed| (placed.copy, placed.asked)));
-    let (copy, asked) = slot.unwrap_or((found.copy, found.asked));
+    let (copy, asked) = if let Some(missing) = choice.missing.pop() {
+        (missing.copy, missing.asked)
+    } else if let Some(at) = spare {
+        let replaced = choice.placed.remove(at);
+        (replaced.copy, replaced.asked)
+    } else {
+        (found.copy, found.asked)
+    };
     let is_right = others
         .iter()
         .any(|other| other.server == found.server && asked.matches_in(other.labels, other.region));

@@ -84,10 +84,10 @@ impl Survey<'_> {
             } else {
                 return None;
             };
-            let is_awaited = holds_data
+            let writes_wait_for_operator = holds_data
                 && layout.on_region_loss == LossPolicy::Wait
                 && self.regions.state.degraded().is_none();
-            let action = if is_awaited {
+            let action = if writes_wait_for_operator {
                 format!("bring it back, or let writes continue without it: mooseng region failover {name}")
             } else {
                 "bring it back; it catches up by itself".into()
@@ -118,6 +118,7 @@ impl Survey<'_> {
     }
 
     fn links(&self, now: Duration) -> Vec<Finding> {
+        // A region that is silent for all others is reported as lost, so its links get no findings of their own.
         let live: Vec<&str> =
             self.names().filter(|name| !self.is_silent(name) || self.is_heard(name, now)).collect();
         let pairs = live.iter().flat_map(|one| live.iter().map(move |other| (*one, *other)));

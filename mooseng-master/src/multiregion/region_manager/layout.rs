@@ -3,6 +3,9 @@
 //! A layout that cannot keep its promise is refused. One that is merely incomplete is accepted, because a cluster is
 //! stretched step by step; [`findings`](super::findings) then says what is missing. A change is judged only by what it
 //! makes worse, so an operator can always adjust a cluster that is in a bad state.
+//!
+//! The *promise* of a layout with two or more data regions is that the data survives the loss of any one and, with
+//! automatic failover, that the service does too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -166,12 +169,16 @@ pub fn change(
     if let Some(preferred) = &change.preferred {
         new.preferred = if preferred.is_empty() { None } else { Some(preferred.clone()) };
     }
-    let first = if configured_rtt.is_zero() { RTT_DEFAULT } else { configured_rtt };
+    let initial_rtt = if configured_rtt.is_zero() { RTT_DEFAULT } else { configured_rtt };
     let is_first = old.regions.is_empty() && old.rtt_max.is_zero() && !new.regions.is_empty();
     let is_last = new.regions.is_empty() && !old.regions.is_empty();
     // Unless the operator gives a round-trip time, the first region sets one and the removal of the last resets it.
-    let implied = is_first.then_some(first).or(is_last.then_some(Duration::ZERO));
-    new.rtt_max = change.rtt_max.or(implied).unwrap_or(old.rtt_max);
+    new.rtt_max = match change.rtt_max {
+        Some(given) => given,
+        None if is_first => initial_rtt,
+        None if is_last => Duration::ZERO,
+        None => old.rtt_max,
+    };
     new.on_region_loss = change.on_region_loss.unwrap_or(old.on_region_loss);
     new.check()?;
 
@@ -183,10 +190,10 @@ pub fn change(
         return Err(Refusal::HasVoters(name.clone()));
     }
     let known = impossibilities(old, census);
-    impossibilities(&new, census)
-        .into_iter()
-        .find(|impossibility| !known.contains(impossibility))
-        .map_or(Ok(new), Err)
+    match impossibilities(&new, census).into_iter().find(|impossibility| !known.contains(impossibility)) {
+        Some(introduced) => Err(introduced),
+        None => Ok(new),
+    }
 }
 
 /// Returns the reasons why these nodes cannot keep the layout's promise.
@@ -242,9 +249,10 @@ pub fn failback(regions: &Regions, region: &str, census: &Census) -> Result<Regi
     }
 }
 
+/// Checks that the name is valid, and that the layout has such a region.
 fn listed(layout: &RegionLayout, name: &str) -> Result<(), Refusal> {
     check_name(name)?;
-    layout.get(name).map(drop).ok_or_else(|| Refusal::Unknown(name.into()))
+    if layout.get(name).is_some() { Ok(()) } else { Err(Refusal::Unknown(name.into())) }
 }
 
 /// Describes the differences between two layouts.

@@ -5,6 +5,9 @@
 //!
 //! The source holds up to two snapshots: the *base*, which the subscriber has acknowledged, and the *open* one, which
 //! the current round transfers. The number 0 stands for no snapshot.
+//!
+//! An *ask* is the subscriber's message that acknowledges its last round and may request the next. To *cut* is to take
+//! the snapshot for a round.
 
 use std::time::Duration;
 
@@ -90,8 +93,10 @@ impl Publisher {
         if let Some(release) = release(&ask, held) {
             return Duties { release: Some(release), ..Duties::default() };
         }
-        let has_base = held.base == 0 || held.base == ask.base;
-        let cut = ask.wants_round && held.open == 0 && has_base && !held.is_unchanged;
+        let agrees_on_base = held.base == 0 || held.base == ask.base;
+        let cut = ask.wants_round && held.open == 0 && agrees_on_base && !held.is_unchanged;
+        // An ask that needs no cut is answered at once, and is then done. One that does stays pending, and gets one
+        // interim answer if the cut takes long.
         let is_due = !cut || (!pending.is_notified && now >= pending.arrived + CUT_NOTICE_AFTER);
         pending.is_notified |= is_due;
         if !cut {
@@ -102,12 +107,17 @@ impl Publisher {
 
     /// Accepts a request for pages.
     pub fn read(&mut self, read: Read) {
+        // A request of an older stream is ignored. One that the current stream has already reached can only raise its
+        // limit. Any other starts the stream anew at the requested page.
         match &mut self.stream {
             Some(current) if current.stream > read.stream => {}
             Some(current) if current.stream == read.stream && current.first >= read.first => {
                 current.limit = current.limit.max(read.limit);
             }
-            _ => (self.stream, self.is_stream_finished) = (Some(read), false),
+            _ => {
+                self.stream = Some(read);
+                self.is_stream_finished = false;
+            }
         }
     }
 

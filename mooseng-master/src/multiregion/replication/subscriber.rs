@@ -1,5 +1,9 @@
 //! The subscriber's side of the rounds with one source. A new leader starts with a new [`Subscriber`] and continues from
 //! the log.
+//!
+//! A *round* transfers the changes between two snapshots of the source: its `base`, which this cell has installed, and
+//! its `open` one. An *ask* acknowledges the last round and may request the next. The snapshot number 0 stands for
+//! none.
 
 use std::time::Duration;
 
@@ -295,8 +299,9 @@ impl Subscriber {
 
     fn poll_idle(&mut self, inputs: &Inputs, now: Duration, out: &mut Outputs) {
         self.window = None;
-        let own = self.base(inputs);
-        if let Some(point) = self.incoming.take().filter(|point| point.source == (self.epoch, own)) {
+        let installed = self.base(inputs);
+        // If the last round has been installed, its cut is the latest time at which the source equalled this cell.
+        if let Some(point) = self.incoming.take().filter(|point| point.source == (self.epoch, installed)) {
             self.confirmed = Some(point);
             self.problem.clear();
         }
@@ -307,14 +312,14 @@ impl Subscriber {
             if held.open != self.unusable {
                 self.unusable = 0;
             }
-            if held.base != 0 && held.base != own {
+            if held.base != 0 && held.base != installed {
                 // The source compares with a snapshot that this cell does not have, so a full round is needed.
                 if self.missing_base != held.base {
                     self.forget_asks(now);
                 }
                 self.missing_base = held.base;
                 self.due = now;
-            } else if held.open != 0 && held.open != self.unusable && held.open != own {
+            } else if held.open != 0 && held.open != self.unusable && held.open != installed {
                 // The source has a new snapshot, with which a round begins.
                 self.incoming = Some(point(held.open, held.open_age));
                 self.due = (sent + inputs.interval).saturating_sub(held.open_age);
@@ -322,22 +327,24 @@ impl Subscriber {
                 let cut = Cut { epoch: self.epoch, snapshot: held.open, age };
                 self.forget_asks(now);
                 return out.steps.push(Step::Begin { cut, base: held.base });
-            } else if held.is_unchanged && held.open == 0 && own != 0 {
+            } else if held.is_unchanged && held.open == 0 && installed != 0 {
                 // The source still equalled the published round when it was asked.
-                self.confirmed = Some(point(own, Duration::ZERO));
+                self.confirmed = Some(point(installed, Duration::ZERO));
                 self.due = sent + inputs.interval;
                 self.wanted = 0;
                 self.asked_at = None;
                 self.problem.clear();
             } else if held.base == 0 {
                 // The source has nothing to be acknowledged.
-                self.acknowledged = own;
+                self.acknowledged = installed;
             }
         }
         let reached = self.confirmed.and_then(|point| point.at.checked_sub(point.before));
         self.wanted_at.take_if(|time| reached >= Some(*time));
-        self.is_asking = now >= self.due || self.wanted > own || self.wanted_at.is_some();
-        if self.is_asking || self.acknowledged != own || self.unusable != 0 {
+        // A round is wanted when it is due or a caller waits for it. Without that, an ask still goes out to acknowledge
+        // the installed snapshot, or to have an unusable one abandoned.
+        self.is_asking = now >= self.due || self.wanted > installed || self.wanted_at.is_some();
+        if self.is_asking || self.acknowledged != installed || self.unusable != 0 {
             out.ask = self.ask(inputs, self.is_asking, ASK_EVERY, now);
         } else {
             self.asked_at = None;

@@ -9,8 +9,8 @@ pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Calls `write` until it succeeds or fails for another reason. Each attempt must write all of its bytes again: a sync
-/// alone must not be repeated.
+/// Calls `write` until it succeeds or fails for another reason. Each attempt must write all of its bytes again, because
+/// a repeated sync can succeed although the failed one has lost the data.
 pub(crate) fn wait_for_space<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut is_logged = false;
     loop {

@@ -107,7 +107,7 @@ impl BacklogHandler<'_> {
             return std::mem::take(&mut self.backlog.work);
         }
         self.forget_if_outdated();
-        let purged = self.raw.store().purged().0;
+        let (purged, _) = self.raw.store().purged();
         let progresses = self.raw.raft.prs();
         let Backlog { members, work, is_stored, .. } = &mut self.backlog;
         // This pass also schedules the reads. A member is dropped once it has left, has stalled or has reached the log.
@@ -147,14 +147,17 @@ impl BacklogHandler<'_> {
         };
         // The entries that the member already has are left out.
         let known = entries.partition_point(|entry| entry.index <= has);
-        after = entries.drain(..known).next_back().map_or(after, |entry| (entry.index, entry.term));
-        (after.0 == has && !entries.is_empty()).then(|| Message {
+        if let Some(last_known) = entries.drain(..known).next_back() {
+            after = (last_known.index, last_known.term);
+        }
+        let (index, log_term) = after;
+        (index == has && !entries.is_empty()).then(|| Message {
             kind: MessageType::MsgAppend as u32,
             to: peer.raw(),
             from: self.raw.raft.id,
             term: self.raw.raft.term,
-            index: after.0,
-            log_term: after.1,
+            index,
+            log_term,
             entries,
             commit: self.raw.raft.raft_log.committed,
             ..Message::default()
@@ -170,6 +173,7 @@ impl BacklogHandler<'_> {
         }
         for (id, progress) in self.raw.raft.prs().iter() {
             let is_active = is_recent(self.last_contact.get(id), self.last_tick, self.timers);
+            // A member begins to depend on the backlog if the next entry that it needs is among the purged ones.
             if is_active && (after.0..last.index).contains(&progress.matched) {
                 self.backlog.members.entry(*id).or_insert(Lagging::new(progress.matched, self.last_tick));
             }
@@ -190,7 +194,8 @@ impl BacklogHandler<'_> {
         }
     }
 
-    /// Notes that a member has rejected entries.
+    /// Notes that a member has rejected entries. If it still lacks its snapshot after `REJECTING_MAX`, its backlog is
+    /// released, so that it can get another.
     pub(super) fn record_rejection(&mut self, now: Duration, peer: u64) {
         let matched = self.raw.raft.prs().get(peer).map_or(0, |progress| progress.matched);
         let lacks_snapshot =
@@ -206,6 +211,7 @@ impl BacklogHandler<'_> {
         self.withhold_snapshots();
     }
 
+    /// Whether this master keeps a backlog: it leads, and has space for one.
     pub(super) fn is_kept(&self) -> bool {
         self.backlog.has_space && self.raw.raft.state == StateRole::Leader
     }
@@ -219,6 +225,7 @@ impl BacklogHandler<'_> {
         }
     }
 
+    /// Stops the library from sending snapshots to exactly the members that depend on the backlog.
     fn withhold_snapshots(&mut self) {
         let withheld = &mut self.raw.mut_store().snapshots_withheld;
         withheld.clear();

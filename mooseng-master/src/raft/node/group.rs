@@ -64,7 +64,8 @@ impl MembershipChange {
 
     fn to_library(self) -> eraftpb::ConfChange {
         let mut change = eraftpb::ConfChange::default();
-        change.set_change_type(self.kind().0);
+        let (change_type, _) = self.kind();
+        change.set_change_type(change_type);
         change.node_id = self.node().raw();
         change
     }
@@ -173,13 +174,15 @@ impl Node {
     #[must_use]
     pub fn has_caught_up(&self, peer: MasterId) -> bool {
         let has = self.matched(peer);
-        // Under load, a learner always lacks the entries in flight.
+        // Under load, a learner or a distant member always lacks the entries in flight, so it is compared with an
+        // earlier end of the log.
         let may_trail = self.timers.is_distant || self.raw.store().conf_state.learners.contains(&peer.raw());
         let [(_, earlier_end), _] = self.recent_ends;
         let due = if may_trail { earlier_end.min(self.last_index()) } else { self.last_index() };
+        let (purged, _) = self.raw.store().purged();
         self.role() == Role::Leader
             && self.is_active(peer)
-            && has >= self.raw.store().purged().0.max(1)
+            && has >= purged.max(1)
             && has + CATCH_UP_LAG >= due
     }
 
@@ -195,6 +198,7 @@ impl Node {
     #[must_use]
     pub fn successor(&self) -> Option<MasterId> {
         let ready = |id: &MasterId| id.raw() != self.raw.raft.id && self.is_active(*id);
+        // Among equals, the lowest id wins.
         self.voters().into_iter().filter(ready).max_by_key(|id| {
             (!self.unfit.contains(id), !self.impaired.contains(id), self.matched(*id), u64::MAX - id.raw())
         })
@@ -237,11 +241,11 @@ impl Node {
             self.stalled = None;
             return;
         }
-        let first = self.persisted + 1;
+        let oldest_unpersisted = self.persisted + 1;
         let since = match self.stalled {
-            Some((number, since)) if number == first => since,
+            Some((number, since)) if number == oldest_unpersisted => since,
             _ => {
-                self.stalled = Some((first, now));
+                self.stalled = Some((oldest_unpersisted, now));
                 now
             }
         };

@@ -10,7 +10,8 @@ use crate::raft::Message;
 impl Validate for Node {
     fn validate(&self) -> Result<(), Violation> {
         let raft = &self.raw.raft;
-        let purged = self.raw.store().purged().0;
+        let (purged, _) = self.raw.store().purged();
+        let (submitted_term, _) = self.term_submitted;
         let applied = raft.raft_log.applied;
         let commit = self.commit_index();
         let last = self.last_index();
@@ -19,7 +20,7 @@ impl Validate for Node {
             applied.max(purged) <= commit,
             "an entry after the commit index {commit} is applied or purged"
         );
-        invariant!(self.term_submitted.0 <= self.term(), "the term has fallen below the stored one");
+        invariant!(submitted_term <= self.term(), "the term has fallen below the stored one");
         invariant!(
             self.role() != Role::Leader || raft.vote == raft.id,
             "the leader has voted for another master"

@@ -82,6 +82,7 @@ impl Lease {
         }
     }
 
+    /// Changes the length of future promises. The one that was made at the last contact keeps its old length.
     pub(super) fn set_length(&mut self, length: Duration) {
         let until = self.last_contact.map_or(Duration::ZERO, |last_contact| last_contact + self.length);
         self.promised_until = self.promised_until.max(until);
@@ -102,9 +103,10 @@ impl Lease {
     /// As leader: checks that a majority of the voters has made promises that last as long as the renewed lease.
     fn validate_renewal(&self, voters: usize) -> Result<(), Violation> {
         let covers = |confirmation: &&Confirmation| {
-            confirmation.request.0 == self.term
-                && confirmation.request.1.saturating_add(confirmation.promise) >= self.until
+            let (term, asked_at) = confirmation.request;
+            term == self.term && asked_at.saturating_add(confirmation.promise) >= self.until
         };
+        // The leader counts as one of them.
         let promised = 1 + self.confirmations.values().filter(covers).count();
         invariant!(
             2 * promised > voters,
@@ -150,7 +152,7 @@ impl Node {
     pub(super) fn replace_lost_leader(&mut self, now: Duration) {
         let Some(mut lost) = self.lease.lost else { return };
         let replaced = self.raw.raft.leader_id != 0 && self.raw.raft.leader_id != lost.leader;
-        // By then the regular election timeout has taken over.
+        // After four election timeouts, the regular election has taken over.
         let late = now.saturating_sub(lost.at) > self.timers.election * 4;
         if replaced || late || self.role() == Role::Leader || !self.raw.raft.promotable() {
             self.lease.lost = None;
@@ -196,8 +198,8 @@ impl Node {
         let beat = now.as_nanos() / self.timers.heartbeat.as_nanos().max(1);
         let term = self.term();
         let may_ask = self.raw.raft.commit_to_current_term();
-        let is_first = may_ask && self.lease.asked_in != term;
-        if !is_first && self.lease.beat == beat {
+        let is_first_request = may_ask && self.lease.asked_in != term;
+        if !is_first_request && self.lease.beat == beat {
             return;
         }
         self.lease.beat = beat;
@@ -233,7 +235,10 @@ impl Node {
             .lease
             .confirmations
             .values()
-            .filter(|confirmation| confirmation.request.0 == term && confirmation.request.1 >= at);
+            .filter(|confirmation| {
+                let (asked_in, asked_at) = confirmation.request;
+                asked_in == term && asked_at >= at
+            });
         // `Duration::MAX` stands for the leader's own promise. In descending order, the promise at half the number of
         // voters is the longest that a majority has made.
         let mut promises: Vec<Duration> = others.map(|other| other.promise).chain([Duration::MAX]).collect();

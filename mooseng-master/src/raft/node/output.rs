@@ -53,7 +53,8 @@ impl Node {
             self.backlog().begin(snapshot);
         }
         output.committed = ready.committed_entries().iter().map(to_log).collect();
-        let mut after = ready.take_persisted_messages();
+        // These messages may leave only once this output is durable.
+        let mut waiting = ready.take_persisted_messages();
         let snapshot = self.take_snapshot(&ready);
         if let Some((index, _)) = snapshot {
             output.install = Some(index);
@@ -74,23 +75,25 @@ impl Node {
             let entries = entries.iter().map(to_log).collect();
             output.persist = Some(Persist { number, snapshot, entries, hard_state });
         }
+        let (_, term_output) = self.term_submitted;
+        let is_term_durable = term_output <= self.persisted;
         // The only voter leads at once. Learners must not learn of that before its term is durable: after a crash it
         // would lead the same term again, with different entries.
-        if self.role() == Role::Leader && self.term_submitted.1 > self.persisted {
-            after.extend(messages);
+        if self.role() == Role::Leader && !is_term_durable {
+            waiting.extend(messages);
         } else {
             let messages = self.defer_unneeded(messages);
             output.messages.extend(messages.into_iter().map(from_library));
         }
         // A follower may answer a heartbeat while its disk is busy, provided the leader's term is durable. Heartbeats
         // must not wait for a slow disk.
-        if self.term_submitted.1 <= self.persisted {
-            let beats = after.extract_if(.., |m| m.msg_type == MessageType::MsgHeartbeatResponse);
+        if is_term_durable {
+            let beats = waiting.extract_if(.., |m| m.msg_type == MessageType::MsgHeartbeatResponse);
             output.messages.extend(beats.map(from_library));
         }
         self.raw.advance_append_async(ready);
-        if !after.is_empty() {
-            self.after_persist.push_back((number, after));
+        if !waiting.is_empty() {
+            self.after_persist.push_back((number, waiting));
         }
         if !self.is_persisting() {
             output.messages.extend(self.release(number));

@@ -33,9 +33,9 @@ impl Node {
         let leader = self.raw.raft.leader_id;
         let leads = self.role() == Role::Leader;
         let kind = if leads { MessageType::MsgHeartbeat } else { MessageType::MsgHeartbeatResponse };
-        let may_send = self.term_submitted.0 == term
-            && self.term_submitted.1 <= self.persisted
-            && !self.is_handing_over();
+        let (submitted_term, term_output) = self.term_submitted;
+        let is_term_durable = submitted_term == term && term_output <= self.persisted;
+        let may_send = is_term_durable && !self.is_handing_over();
         let members = &self.raw.store().conf_state;
         let all = members.voters.iter().chain(&members.learners).copied();
         all.filter(move |to| may_send && *to != from && (leads || *to == leader)).map(move |to| Pulse {

@@ -86,9 +86,12 @@ impl Node {
         if waited < DEFER_MAX && self.quorum_first.deferred.len() < DEFERRED_MAX {
             return Vec::new();
         }
-        // `index` is that of the entry before the message's entries, so this means that none of them is committed yet.
+        // The majority is slow if the oldest message has waited its full time, and none of its entries is committed
+        // yet. Its `index` is that of the entry before them.
         let is_slow =
             waited >= DEFER_MAX && self.commit_index() <= oldest.index && !oldest.entries.is_empty();
+        // A slow majority starts a race at once, which ends the preference for its voters. Otherwise the race waits for
+        // its time, which is set here if none is scheduled yet.
         if is_slow || now >= *self.quorum_first.next_race.get_or_insert(now + RACE) {
             self.race(now);
         }
@@ -112,7 +115,8 @@ impl Node {
         self.quorum_first.race_from = self.last_index() + 1;
     }
 
-    /// Records that a peer has acknowledged the log up to `index`.
+    /// Records that a peer has acknowledged the log up to `index`. A voter becomes preferred if the entry counts for
+    /// the race and the preferred ones are still too few, unless a majority was slow.
     pub(super) fn record_ack(&mut self, peer: u64, index: u64) {
         let is_voter = self.raw.store().conf_state.voters.contains(&peer);
         if is_voter

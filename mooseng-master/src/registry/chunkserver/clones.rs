@@ -1,4 +1,7 @@
 //! Tells a clone of a chunkserver from the same server after a restart or a change of address (docs/design/disks.md).
+//!
+//! A *clone* is a second process that runs with a server's identity. Any process that claims the identity while another
+//! holds it is a *rival*.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,12 +65,14 @@ impl Claims {
 impl KnownServer {
     /// Judges a registration that has arrived over `conn`.
     pub(crate) fn judge(&mut self, claim: Claim, conn: ConnId, now: Duration) -> Verdict {
-        let is_other = match self.claims.instance.zip(claim.instance) {
-            Some((running, claiming)) => running != claiming,
-            None => self.address != claim.address,
+        let is_other = match (self.claims.instance, claim.instance) {
+            (Some(running), Some(claiming)) => running != claiming,
+            // Without both instances, only the address tells the processes apart.
+            _ => self.address != claim.address,
         };
         let is_contested = is_other && self.is_up(now) && self.conn != Some(conn);
         let rivals = &mut self.claims.rivals;
+        // The record of this process's earlier attempt is removed, and is added again below if it is still a rival.
         let earlier = rivals.extract_if(.., |rival| rival.claim == claim).last();
         if !is_contested {
             return Verdict::Granted;
@@ -75,6 +80,7 @@ impl KnownServer {
         let since = earlier.map_or(now, |rival| rival.since);
         // Only a message from the original well after the first attempt proves that both processes run.
         let refused_at = (self.heard >= Some(since + BOTH_RUN_FOR)).then_some(now);
+        // The oldest rival makes room if the list is full.
         rivals.drain(..rivals.len().saturating_sub(RIVALS_MAX - 1));
         rivals.push(DuplicateServer { claim, conn, since, refused_at });
         if refused_at.is_some() { Verdict::Cloned } else { Verdict::Undecided }

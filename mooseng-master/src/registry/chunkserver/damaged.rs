@@ -30,10 +30,10 @@ impl KnownServer {
         for replica in &report.lost {
             replicas.remove(replica);
         }
-        let into = if report.full { &mut *staged } else { &mut *replicas };
+        let target = if report.full { &mut *staged } else { &mut *replicas };
         for (replica, (version, mut bad_blocks)) in damaged {
             bad_blocks.truncate(BAD_BLOCKS_MAX);
-            into.insert(replica, (version, bad_blocks));
+            target.insert(replica, (version, bad_blocks));
         }
         if report.full && report.last {
             *replicas = std::mem::take(staged);
@@ -81,14 +81,15 @@ impl Registry {
         let whole = self.replicas(chunk).into_iter().filter(|(.., copy)| !copy.in_doubt);
         let whole = whole.map(|(server, index, copy)| (server, index, copy.version));
         let damaged = self.damaged(chunk).map(|(server, index, version, _)| (server, index, version));
-        whole.chain(damaged).filter(move |(.., has)| *has == version).filter_map(move |(id, index, _)| {
+        whole.chain(damaged).filter(move |(.., stored)| *stored == version).filter_map(move |(id, index, _)| {
             let server = self.get(id).filter(|server| server.is_up(now))?;
             Some((server.address.clone(), index))
         })
     }
 
-    /// Appends to a reader's list of copies, of which the first `nearest` are preferred, the servers that have a damaged copy of this
-    /// version. The row drops such a server before the remaining copies are known to have all blocks.
+    /// Appends the servers that have a damaged copy of this version to a reader's list of copies, of which the first
+    /// `nearest` are preferred. The row drops such a server before the remaining copies are known to have all blocks,
+    /// so a reader may still need it.
     #[must_use]
     pub fn with_damaged_copies(
         &self,
@@ -99,7 +100,7 @@ impl Registry {
         let listed = servers.len();
         for (id, server) in self.with_damage() {
             let damaged = server.damaged.replicas.get(&ReplicaId::full_copy(chunk));
-            if damaged.is_some_and(|(has, _)| *has == version)
+            if damaged.is_some_and(|(stored, _)| *stored == version)
                 && servers.iter().all(|(other, _)| *other != id)
             {
                 servers.push((id, server.address.clone()));

@@ -127,20 +127,21 @@ impl Registry {
             return;
         }
         self.next_comparison = now + COMPARE_EVERY;
-        let mut links = BTreeMap::new();
+        let mut best_link_ms = BTreeMap::new();
         for server in self.servers.values_mut() {
             if !server.is_up(now) {
                 server.probes = Probes::default();
             }
             for &(peer, ms) in &server.probes.peers {
-                let best = links.entry(peer).or_insert(u32::MAX);
+                let best = best_link_ms.entry(peer).or_insert(u32::MAX);
                 *best = ms.min(*best);
             }
         }
+        // A link is compared with the others of its region, and a disk with those of the same region and labels.
         let mut regions = BTreeMap::<_, Vec<_>>::new();
         let mut kinds = BTreeMap::<_, Vec<_>>::new();
         for (id, KnownServer { place, probes, .. }) in &mut self.servers {
-            let link = (links.get(id).copied().unwrap_or(0), &mut probes.link);
+            let link = (best_link_ms.get(id).copied().unwrap_or(0), &mut probes.link);
             regions.entry(&place.region).or_default().push(link);
             // Labels tell hard disks from faster ones.
             let kind = (&place.region, Vec::from_iter(place.labels.iter()));
@@ -162,7 +163,8 @@ impl Registry {
 /// A time in milliseconds, or 0 if unknown, and the verdict that follows from it.
 type Subject<'a> = (u32, &'a mut Verdict);
 
-/// Compares the members of a group with each other, or a single one with `wider`.
+/// Compares the members of a group with each other. If fewer than two have a known time, they are compared with the
+/// times in `wider`.
 fn compare(now: Duration, limits: Limits, group: Vec<Subject<'_>>, wider: &[u32]) {
     let times = known_times(group.iter());
     for (ms, verdict) in group {

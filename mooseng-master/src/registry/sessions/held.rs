@@ -40,16 +40,18 @@ impl Sessions {
             .collect();
         // Removes the given inodes from `orphans`, and returns those that were there. The active sessions go first, so
         // that only the files which none of them has open remain.
-        let mut take = |open: &mut dyn Iterator<Item = InodeId>| -> Vec<InodeId> {
+        let mut attribute = |open: &mut dyn Iterator<Item = InodeId>| -> Vec<InodeId> {
             if orphans.is_empty() { Vec::new() } else { open.filter(|inode| orphans.remove(inode)).collect() }
         };
         for active in self.sessions.values().filter(|session| session.lapse.is_none()) {
-            take(&mut active.files.inodes());
+            attribute(&mut active.files.inodes());
         }
+        // A lapsed session that has not listed its open files may have any of these open. The first such session gets
+        // them all.
         let mut inherited = self.inherited.iter().copied().chain(displaced);
         let held = state.session_table().sessions().into_iter().filter_map(|row| {
             let session = self.sessions.get(&row.session).filter(|session| session.lapse.is_some())?;
-            let files = if session.listed { take(&mut session.files.inodes()) } else { take(&mut inherited) };
+            let files = if session.listed { attribute(&mut session.files.inodes()) } else { attribute(&mut inherited) };
             let sizes =
                 files.iter().filter_map(|inode| Some(state.namespace().attributes(*inode).ok()?.size));
             Some(HeldSpace {

@@ -10,6 +10,7 @@ use crate::repair::load::{Task, Work};
 use crate::repair::{Build, Limits, Origin, Step};
 
 impl Jobs {
+    /// Whether a server's load leaves room for this task. Disk space is not meant.
     fn has_space(&self, server: ServerId, task: Task, limits: &Limits) -> bool {
         self.loads.get(&server).copied().unwrap_or_default().has_space(task, limits)
     }
@@ -68,7 +69,8 @@ impl Jobs {
         Some((jobs, places.iter().map(|(_, server)| (*server, task)).collect()))
     }
 
-    /// Returns a build without the sources that have failed, as far as it has others.
+    /// Returns a build without the sources that have failed, as far as it has others. It needs one full copy, or as
+    /// many shards as the code has data shards.
     fn with_sources(&self, chunk: ChunkId, target: ServerId, build: &Build) -> Build {
         let needed = build.code.data().into();
         let mut build = build.clone();
@@ -77,7 +79,7 @@ impl Jobs {
                 self.attempts.retain_sources(chunk, target, copies, 1, |server| *server)
             }
             Origin::Shards(shards) => {
-                self.attempts.retain_sources(chunk, target, shards, needed, |shard| shard.0)
+                self.attempts.retain_sources(chunk, target, shards, needed, |(server, _)| *server)
             }
         }
         build

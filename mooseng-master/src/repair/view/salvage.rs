@@ -26,10 +26,14 @@ impl Salvage {
     /// For a chunk without a good copy. Copies of different versions are not mixed; the newest version that may be complete is used.
     pub(crate) fn of_copies(damaged: &[Damaged<'_>], committed: ChunkVersion) -> Self {
         let mut by_version: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for copy in damaged.iter().filter(|(_, index, version, _)| *index == 0 && *version >= committed) {
-            by_version.entry(Reverse(copy.2)).or_default().push(*copy);
+        for &copy in damaged {
+            let (_, index, version, _) = copy;
+            if index == 0 && version >= committed {
+                by_version.entry(Reverse(version)).or_default().push(copy);
+            }
         }
         let all = by_version.values().map(|copies| Self::of(copies, 1));
+        // This takes the first version that has sources, or else the newest, which may name the lost block.
         all.min_by_key(|salvage| salvage.sources.is_empty()).unwrap_or_default()
     }
 
@@ -40,7 +44,8 @@ impl Salvage {
         let mut shards = Vec::new();
         for &shard in damaged {
             let (_, index, version, _) = shard;
-            if version == committed && seen.insert(index) {
+            if version == committed && !seen.contains(&index) {
+                seen.insert(index);
                 shards.push(shard);
             }
         }
