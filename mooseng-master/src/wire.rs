@@ -69,7 +69,8 @@ impl Frames {
         self.frames.push(pb::RaftFrame { groups: vec![group.clone()] });
     }
 
-    /// Adds a message to `group`, the last one opened. A frame accepts one message of any length.
+    /// Adds a message to `group`, the last one opened. If the frame is full, the group continues in a new one. But a
+    /// group without messages accepts one of any length.
     fn add(&mut self, group: &pb::RaftMessages, message: pb::RaftMessage) {
         let length = message.encoded_len();
         if self.bytes + length > FRAME_BYTES && self.last().is_some_and(|last| !last.messages.is_empty()) {
@@ -86,6 +87,7 @@ impl Frames {
     }
 }
 
+/// Converts all that a batch has besides its Raft messages. An absent digest is sent as index 0.
 fn envelope_to_wire(batch: PeerMessages) -> pb::RaftMessages {
     let PeerMessages {
         cell,

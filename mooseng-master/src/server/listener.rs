@@ -24,6 +24,7 @@ pub(super) struct Listener {
     has_waiting: bool,
     /// Since when the queue has not been empty.
     waiting_since: Option<Duration>,
+    /// Whether the last attempt to accept failed. `retry` then tries again without waiting for the poll.
     failed: bool,
 }
 
@@ -46,6 +47,7 @@ impl Listener {
     pub(super) fn accept(&mut self, now: Duration) -> Option<(Socket, SocketAddr)> {
         let sheds = self.waiting_since.is_some_and(|since| now >= since + SHED_AFTER);
         let mut queued = std::iter::from_fn(|| self.next()).take(SHED_MAX);
+        // Each connection that the search passes over is dropped, which closes it.
         let accepted = queued.find(|(socket, _)| !(sheds && is_abandoned(socket)));
         self.waiting_since = self.has_waiting.then(|| self.waiting_since.unwrap_or(now));
         accepted

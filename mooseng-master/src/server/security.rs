@@ -88,6 +88,7 @@ impl Security {
         let policy = core.recorded_policy(tls::now());
         let has_authority = policy.as_ref().is_some_and(|policy| !policy.authorities.is_empty());
         self.registrar.lifetime = core.certificate_lifetime();
+        // A cluster that has no CA yet has no issuer either, so the error is logged only if the policy lists a CA.
         self.registrar.authority = core
             .issuer()
             .inspect_err(|error| {
@@ -106,6 +107,7 @@ impl Security {
     pub(super) fn renew(&mut self, core: &mut MasterCore) {
         let renewed = self.registrar.renew_own(self.node(), &self.name, &self.host, tls::now());
         match (&renewed, self.node().identity()) {
+            // `true` means that a new certificate was issued.
             (Ok(true), Some(own)) => core.certificate_seen(&own),
             (Err(error), _) if !self.has_failed => {
                 tracing::error!(%error, "failed to issue this master's certificate")

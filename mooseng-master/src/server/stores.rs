@@ -60,7 +60,11 @@ impl Stores {
             StoreEffect::Close { store, why, is_final } => {
                 self.mark(cell, &why)?;
                 // Scans that still read the store hold references to it.
-                for _ in (0..READER_WAITS_MAX).take_while(|_| Arc::strong_count(&store) > 1) {
+                for _ in 0..READER_WAITS_MAX {
+                    let has_readers = Arc::strong_count(&store) > 1;
+                    if !has_readers {
+                        break;
+                    }
                     self.clock.sleep(RETRY_EVERY);
                 }
                 Ok(StoreEvent::Marked { is_final })
@@ -97,11 +101,14 @@ impl Server {
             match event {
                 StoreEvent::Opened(opened) => {
                     self.incoming.remove(&cell);
-                    self.core.store_opened(now, opened.0, opened.1);
+                    let (state, recovered) = *opened;
+                    self.core.store_opened(now, state, recovered);
                 }
                 StoreEvent::Marked { is_final } => {
-                    if let Some((cell, batch)) = self.unwritten.take() {
-                        self.log.submit(cell, Work::Append(batch));
+                    // The store is out of service, so its cell's log is emptied next. A batch that was kept for the end
+                    // of this turn is submitted first, so that it cannot be written after the reset.
+                    if let Some((batch_cell, batch)) = self.unwritten.take() {
+                        self.log.submit(batch_cell, Work::Append(batch));
                     }
                     let inbox = Arc::clone(&self.inbox);
                     let done = Box::new(move || inbox.store_event(cell, StoreEvent::Closed));

@@ -45,7 +45,8 @@ pub(super) struct Stream {
     waits_to_write: bool,
     /// Whether the poll has reported that the peer closed its sending side.
     read_closed: bool,
-    /// The queued bytes after which the connection continues in plaintext.
+    /// How many queued bytes must still be sent encrypted before the connection continues in plaintext; `None` if no
+    /// such switch is pending.
     plaintext_after: Option<usize>,
     /// Why the input ended.
     error: Option<io::Error>,
@@ -154,7 +155,7 @@ impl Stream {
                     self.input_has_grown |= self.input.len() > BUFFER_KEPT;
                     taken += count;
                     // A short read has drained the socket, so another read would only cost a system call. But the poll
-                    // does not repeat a close that it has already reported.
+                    // does not repeat a close that it has already reported, so after one the loop reads on to the end.
                     if count < scratch.len() && self.socket.is_drained() && !self.read_closed {
                         return Ok(ReadState::Nothing);
                     }
@@ -202,7 +203,9 @@ impl Stream {
         self.output_has_grown |= self.output.len() > BUFFER_KEPT;
         while self.wants_flush() {
             if self.is_handshaking() {
-                self.may_write = self.socket.handshake()? || !self.socket.handshake_wants_write();
+                let has_ended = self.socket.handshake()?;
+                // A handshake that still has bytes to write has found the socket full.
+                self.may_write = has_ended || !self.socket.handshake_wants_write();
                 continue;
             }
             self.switch_if_due()?;

@@ -49,13 +49,15 @@ impl Server {
         let took = ended.saturating_sub(begun);
         let heartbeat = self.core.node().timers().heartbeat;
         self.monitor.record_turn(took);
+        // A turn this long may have outlasted the leader lease. `holds_clients` allows two heartbeats to renew it.
         if took > heartbeat {
             self.renewing_until = ended + 2 * heartbeat;
         }
         Ok(())
     }
 
-    /// Runs work that takes a time slice in each turn, however short the clients' part is.
+    /// Runs work that is not for clients, and tells the client queue how long it took. A client gets as much time in
+    /// the next turn; otherwise short turns would give such work most of the leader's time.
     fn as_other_work(&mut self, work: impl FnOnce(&mut Self)) {
         let begun = self.clock.monotonic();
         work(self);
@@ -91,7 +93,8 @@ impl Server {
     pub(super) fn has_work(&self) -> bool {
         let ready = self.connections.ready();
         let clients = ready.len(Lane::Sessions) + ready.len(Lane::Clients);
-        ready.total() > clients
+        let has_other_lanes = ready.total() > clients;
+        has_other_lanes
             || self.listener.has_waiting()
             || self.core.has_unapplied()
             || self.core.has_woken_standby(self.clock.monotonic())
@@ -106,6 +109,7 @@ impl Server {
         let timeout =
             if self.has_work() { Duration::ZERO } else { due.saturating_sub(self.clock.monotonic()) };
         let woken = self.poll_once(events, timeout)?;
+        // A poll that fills the buffer may have left events behind, so it is repeated without waiting.
         for _ in 1..POLLS_MAX {
             if events.iter().count() < EVENTS_MAX {
                 break;
@@ -202,6 +206,7 @@ impl Server {
         self.security.renew(&mut self.core);
         self.remembered.follow(self.core.groups().root());
         self.schedule_backups(self.now());
+        // The setting is 0 if the cluster has none. The cache then has the size from this master's configuration.
         let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
         self.cache.resize((wanted > 0).then_some(wanted));
     }

@@ -45,8 +45,8 @@ use crate::worker::WorkerStatus;
 /// The maximum number of orphans counted. Counting more would take too long between two heartbeats.
 const ORPHANS_COUNTED: usize = 10_000;
 
-/// Returns the status of a cell's group and of the chunkservers, as seen by this master. Any master replies: a follower knows the masters and the servers
-/// connected to it, and the leader knows everything.
+/// Returns the status of a cell's group and of the chunkservers, as seen by this master. Any master replies: a
+/// follower knows the masters and the servers connected to it, and the leader knows everything.
 pub(super) fn cluster_status(
     view: Overview<'_>,
     storage: &StorageReports,
@@ -186,19 +186,19 @@ fn masters(
     let leads = group.leads();
     let status = |member: &Member| {
         let id = member.id;
+        let is_own = id == group.config().id;
         let role = match id {
-            _ if id == group.config().id && group.membership().removed => "removed",
+            _ if is_own && group.membership().removed => "removed",
             _ if Some(id) == leader => "leader",
-            _ if leads && id != group.config().id && !group.node().is_active(id) => "unreachable",
+            _ if leads && !is_own && !group.node().is_active(id) => "unreachable",
             _ if !member.voter => "learner",
-            _ if id == group.config().id => group.node().role().name(),
+            _ if is_own => group.node().role().name(),
             _ => "follower",
         };
-        let own = id == group.config().id;
         let (disk_total_bytes, disk_free_bytes) = root.region_manager().disk_space(id.number(), now);
         let led_cell = if leads { view.cells.get(group.cell()) } else { None };
         let lag = match led_cell {
-            Some(cell) if !own => cell.commits.lag(now, group.node().matched(id)),
+            Some(cell) if !is_own => cell.commits.lag(now, group.node().matched(id)),
             _ => Duration::ZERO,
         };
         pb::MasterStatus {
@@ -208,7 +208,7 @@ fn masters(
             role: role.into(),
             term: group.node().term(),
             commit_index: group.node().commit_index(),
-            applied_index: if own { group.state().applied_index() } else { group.node().matched(id) },
+            applied_index: if is_own { group.state().applied_index() } else { group.node().matched(id) },
             voter: member.voter,
             slow_log_ms: led_cell.map_or(0, |cell| cell.log_probes.slow_ms(id)),
             disk_total_bytes,

@@ -33,6 +33,8 @@ pub(super) fn welcome(
     let cell = read_cell(hello.cell)?;
     let is_master = hello.role() == pb::Role::Master;
     must_exist(groups, cell, now)?;
+    // A caller that knows a later epoch shows that a forced recovery has replaced this master's group. Clients and
+    // chunkservers are then turned away.
     if let Some(group) = groups.get_mut(cell)
         && group.membership_handler().is_of_an_earlier_epoch(hello.epoch)
         && !is_master
@@ -91,7 +93,7 @@ pub(super) fn must_host(
         let own = groups.root().config().id.number();
         let numbers = members_of(groups, cell).into_iter().filter(|number| *number != own);
         let members: Vec<_> = numbers.filter_map(|number| root.by_number(number)).collect();
-        // A fixed choice could send every retry to a master that is down.
+        // A fixed choice could send every retry to a master that is down. Without other members there is no remainder.
         let choice = entropy.next_u64().checked_rem(members.len() as u64)?;
         Some(members[choice as usize].address.clone())
     };

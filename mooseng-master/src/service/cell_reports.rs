@@ -43,7 +43,9 @@ impl CellMessages {
         let Some(report) = from_wire(wire) else { return };
         let cell = report.cell;
         let roots = &mut self.roots;
-        if groups.reports_mut().record(report, now) {
+        let is_kept = groups.reports_mut().record(report, now);
+        if is_kept {
+            // The cell's root directory is replaced, and those of cells that have no report any more are dropped.
             roots.retain(|other, _| *other != cell && groups.reports().latest(*other).is_some());
             roots.extend(root.map(|root| (cell, root)));
         }
@@ -95,7 +97,10 @@ pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now
 /// Describes a cell's root directory, which mounts show at its junction while the cell is lost.
 fn root_directory(group: &Group) -> Option<pb::PinnedDirectory> {
     let state = group.state();
-    let root = (group.cell() != CellId::ROOT).then(|| group.cell().root())?;
+    if group.cell() == CellId::ROOT {
+        return None;
+    }
+    let root = group.cell().root();
     let attr = Some(state.namespace().attributes(root).ok()?.into());
     let access_acl = state.namespace().getxattr(root, AclKind::Access.attribute()).unwrap_or_default();
     (access_acl.len() <= ACL_BYTES_MAX).then(|| pb::PinnedDirectory {
@@ -148,12 +153,12 @@ pub(crate) fn list(
     }
     let members = root.members().members.iter();
     let masters = members.map(|member| master(state, member.id.number(), member.voter)).collect();
-    let mut first =
+    let mut root_info =
         with_report(groups, now.mono, CellId::ROOT, pb::CellInfo { masters, ..Default::default() });
     // A cluster without cells exchanges no reports.
     if state.cell_map().is_empty() && root.leads() {
-        first.report = Some(to_wire(&build(view, groups, root, now)));
-        first.report_age_ms = Some(0);
+        root_info.report = Some(to_wire(&build(view, groups, root, now)));
+        root_info.report_age_ms = Some(0);
     }
     let others = state.cell_map().cells.values().map(|cell| {
         let mut info = info(groups, now.mono, cell);
@@ -166,7 +171,7 @@ pub(crate) fn list(
         epoch: root.members().epoch,
         index: state.applied_index(),
         junctions: state.cell_map().junctions.values().map(|entry| junction(groups, entry)).collect(),
-        cells: std::iter::once(first).chain(others).collect(),
+        cells: std::iter::once(root_info).chain(others).collect(),
         directories: directories(state)?,
     })
 }

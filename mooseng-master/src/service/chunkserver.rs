@@ -34,13 +34,14 @@ pub(super) fn heartbeat(
     let id = ServerId::from_raw(request.server);
     let is_known = cluster.registry.get(id).is_some();
     // The server's batch of administrative actions is proposed for the event log, and acknowledged once it is there.
+    // `record_actions` does the proposing, and returns whether the log has the batch already.
     let recorded = request.actions.filter(|batch| {
         is_known && audit.record_actions(groups.root_mut(), now, format!("server/{}/audit", id.raw()), batch)
     });
     let groups = &*groups;
     let registry = &mut cluster.registry;
     let tuning = groups.root().state().tuning(cluster.config.repair.tuning);
-    let leader = groups.lead_any();
+    let leads_any = groups.lead_any();
     let root = groups.root();
     registry.follow_cells(root.state().cell_map(), |cell| groups.get(cell).is_some());
     let Some(server) = registry.heartbeat(id, conn, now, disks(&request.disks)) else {
@@ -69,12 +70,12 @@ pub(super) fn heartbeat(
     if let Some(policy) = request.policy {
         registry.credentials.confirmed.insert(id, (policy.epoch, policy.number));
     }
-    let takes_reports = leader && registry.admit_reports(id, now);
+    let takes_reports = leads_any && registry.admit_reports(id, now);
     registry.compare_probes(now);
     // Servers probe each other with echo requests, which all of them answer only from this format version on.
     let all_echo = root.state().format_version() >= FormatVersion::RESILIENCE;
     let peers = if all_echo { registry.probe_peers(id, now) } else { Vec::new() };
-    let masters = if leader || !root.is_removed() { master_addresses(root) } else { Vec::new() };
+    let masters = if leads_any || !root.is_removed() { master_addresses(root) } else { Vec::new() };
     let epoch = groups.root().members().epoch;
     respond(&pb::HeartbeatReply {
         policy: super::policy_version(root.state()),
@@ -105,6 +106,7 @@ pub(super) fn heartbeat(
 
 /// Returns the scrub status of a server, determined by its least recently scrubbed disk in use.
 fn scrubbed(disks: &[pb::DiskStatus]) -> Scrubbed {
+    // A time of 0 means never. A disk that has completed no scrub counts from the start of its first.
     let since = |disk: &pb::DiskStatus| match disk.last_complete_unix_s {
         0 => disk.scrub_started_unix_s,
         last => last,
@@ -136,7 +138,7 @@ fn disk_label(disk: &pb::DiskStatus) -> DiskLabel {
 
 fn disks(disks: &[pb::DiskStatus]) -> Vec<Disk> {
     let disk = |disk: &pb::DiskStatus| {
-        // A disk that accepts no new copies counts as full.
+        // A disk that accepts no new copies counts as full: its free bytes are taken off its total too.
         let free_space = if disk.state() == pb::DiskState::ReadWrite { disk.free_bytes } else { 0 };
         Disk {
             total_bytes: disk.total_bytes.saturating_sub(disk.free_bytes - free_space),

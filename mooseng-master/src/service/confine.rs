@@ -37,7 +37,7 @@ pub(super) use self::replies::confine_reply;
 struct ConfinedCall<'a> {
     service: &'a mut Service,
     groups: &'a mut Groups,
-    /// Its sender has the stored client id.
+    /// Its sender has the client id in the form that the state stores, which includes the export.
     envelope: Envelope<'a>,
     confined: ConfinedClient,
 }
@@ -156,6 +156,7 @@ fn screen(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Outcome, CallError
         }
         pb::OpenSessionRequest::KIND => requests::open_session(call, decode(body)?).map(Outcome::Done),
         pb::FollowerReadRequest::KIND => {
+            // This only checks that the cell is hosted. Its result would borrow all of `call`.
             call.hosted()?;
             let group = call.groups.of(call.envelope.cell)?;
             let reads = &mut call.service.cells.state(group.cell()).follower_reads;

@@ -180,7 +180,8 @@ impl Cluster {
             cells: Vec::new(),
             padded_by: self.fitness.reports.padded_by(),
         };
-        report.has_concern = report.clock_error_s > 0 || (registered > 2 * up && !report.is_busy);
+        let misses_most_servers = registered > 2 * up && !report.is_busy;
+        report.has_concern = report.clock_error_s > 0 || misses_most_servers;
         let redirected_max = REDIRECTED_MAX / self.fitness.judges.len().max(1);
         for group in groups.iter() {
             let Some(judge) = self.fitness.judges.get(&group.cell()) else { continue };
@@ -196,7 +197,8 @@ impl Cluster {
     }
 }
 
-/// Makes the witnesses of a deposed leader connect again. Their first success shows that the fault has ended.
+/// Closes the connections of the clients that could not reach this master while it led, so that they connect again.
+/// Their first success shows that the fault has ended.
 fn close_connections(unreached: &Unreached, cell: CellId, registry: &Registry, out: &mut Outbox) {
     for (conn, peer) in &registry.credentials.peers {
         if client_hash(peer).is_some_and(|hash| unreached.contains(hash)) && out.cell_of(*conn) == cell {
@@ -240,6 +242,7 @@ pub(super) fn client_hash(from: &Principal) -> Option<ClientHash> {
         return None;
     }
     let id = u128::from_be_bytes(stored_client_of(from)?);
+    // The hash folds the two halves of the id into one.
     Some((id >> 64) as u64 ^ id as u64)
 }
 

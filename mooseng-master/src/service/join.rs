@@ -84,7 +84,8 @@ fn new_token(request: &pb::CreateJoinTokenRequest, now: TimeNs) -> Result<JoinTo
     let Some(roles) = Roles::from_wire(&request.roles) else {
         return rejected("a token needs one or more of the roles master, chunkserver and client".into());
     };
-    if ![0, s3::GATEWAY_TOKEN].contains(&request.export) && roles.needs_cluster_key() {
+    let is_for_export = request.export != 0 && request.export != s3::GATEWAY_TOKEN;
+    if is_for_export && roles.needs_cluster_key() {
         return rejected("a token for an export allows only the role client".into());
     }
     if !(1..=TTL_MAX_S).contains(&request.ttl_s) {
@@ -179,6 +180,7 @@ pub(super) fn reply(
         TokenReply::Grant(application, certificates) => (application, certificates),
     };
     let token = token(application.token.id)?;
+    // The command that was just applied, or an earlier one, must have recorded the use by this machine.
     let used = admit(&token, &application.node_key, now.wall)?.ok_or_else(|| refusal(FsError::InUse))?;
     let peer = |member: &Member| pb::JoinPeer {
         id: member.id.number(),
@@ -196,7 +198,8 @@ pub(super) fn reply(
         master_id: used.master.into(),
         rtt_max_ms: group.rtt_max().as_millis() as u32,
         certificates: certificates.clone().unwrap_or_default(),
-        // A grant without a policy would get shared keys.
+        // A grant without a policy would get shared keys, so one with certificates always has a policy, even an empty
+        // one.
         policy: certificates
             .as_ref()
             .map(|_| super::security::policy(cluster, group.state()).unwrap_or_default()),
@@ -230,6 +233,7 @@ pub(super) fn decide(
 ) -> Result<(Option<TokenCommand>, TokenReply), CallError> {
     let application = join_issuer(cluster, group.state()).verify(&decode(body)?)?;
     let (token, command) = redemption(group, now, &application)?;
+    // A gateway token names no real export, so its certificates are confined to none (0).
     let export = if token.export == s3::GATEWAY_TOKEN { 0 } else { token.export };
     let certificates = certificates::certify(cluster, group.state(), &application, export, now.wall)?;
     Ok((command, TokenReply::Grant(Box::new(application), certificates)))

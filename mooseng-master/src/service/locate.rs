@@ -61,8 +61,8 @@ impl Locator<'_> {
         let reader = self.cluster.location_of(conn);
         let mut chunks = Vec::new();
         for (index, chunk, row) in &located {
-            // A chunk that was never committed reads as a hole, whatever its copies hold, or as its underlying chunk if it is a
-            // patch.
+            // A chunk that was never committed reads as a hole, whatever its copies hold, or as its underlying chunk if
+            // it is a patch.
             if !row.is_uncommitted() {
                 chunks.push(self.location(reader.as_ref(), *index, *chunk, row)?);
             } else if let Some(below) = &row.below
@@ -162,7 +162,8 @@ impl Locator<'_> {
         })
     }
 
-    /// Puts the copies first that a chunk has for the class of this file, and keeps the order otherwise.
+    /// A chunk that files of different classes share has copies for each class. This puts those for the class of this
+    /// file first, and keeps the order otherwise.
     fn own_copies_first(&self, chunk: ChunkId, row: &ChunkRow, (servers, nearest): Ranked) -> Ranked {
         if !self.ledger.mixed.contains(chunk) || !row.is_quiet() || row.layout.code().is_some() {
             return (servers, nearest);
@@ -178,6 +179,7 @@ impl Locator<'_> {
         if own.is_empty() {
             return (servers, nearest);
         }
+        // The preferred servers are those of the own copies that were among the nearest, or else all own copies.
         let near = servers.iter().take(nearest as usize).filter(|(id, _)| own.contains(id)).count();
         let nearest = u32::try_from(if near > 0 { near } else { own.len() }).unwrap_or(0);
         let (first, rest): (Vec<_>, Vec<_>) = servers.into_iter().partition(|(id, _)| own.contains(id));

@@ -112,7 +112,7 @@ impl Placer<'_> {
         }
 
         let current = located.iter().flatten().next().map(|(_, chunk, row)| (*chunk, row));
-        // A write to an erasure-coded chunk goes to a separate chunk.
+        // An erasure-coded or shared chunk never changes in place, so a write to it creates a chunk too: a patch.
         let creates_chunk = has_no_chunk
             || current.is_some_and(|(chunk, row)| needs_patch(state, chunk, row, !candidates.is_empty()));
         let up = match current {
@@ -133,6 +133,8 @@ impl Placer<'_> {
         }
 
         let mut renew = request.renew;
+        // If the class has no server at all and the writer has excluded none, the rule of regions has nothing to
+        // correct.
         let has_no_server = creates_chunk && candidates.is_empty() && failed.is_empty();
         if located.is_ok() && !has_no_server {
             let chain = Chain {
@@ -199,6 +201,7 @@ impl Placer<'_> {
 
         if choice.placed.is_empty() {
             if self.expects_space(state, (inode, index), full, now) {
+                // No lease is involved: this error makes the writer repeat its request.
                 return Err(FsError::LeaseHeld.into());
             }
             if self.space().awaits_servers(state, inode, now) {
@@ -216,7 +219,8 @@ impl Placer<'_> {
         at: (InodeId, ChunkIndex),
         now: Duration,
     ) -> &mut Wait {
-        let content_version = state.namespace().attributes(at.0).map_or(0, |attr| attr.content_version);
+        let (inode, _) = at;
+        let content_version = state.namespace().attributes(inode).map_or(0, |attr| attr.content_version);
         self.shortages.wait(at, content_version, now)
     }
 
@@ -235,7 +239,8 @@ impl Placer<'_> {
             // them just until it has begun its timeline.
             return self.ledger.awaits_timeline;
         }
-        self.awaits_orphans(state, Some(at.0), now) || self.space().awaits_deletions(state, at.0, now)
+        let (inode, _) = at;
+        self.awaits_orphans(state, Some(inode), now) || self.space().awaits_deletions(state, inode, now)
     }
 
     /// Whether a writer that no server has room for should wait, because space is being freed or the trash can give way.
@@ -257,7 +262,8 @@ impl Placer<'_> {
         full: &[u32],
         now: Duration,
     ) -> bool {
-        !self.space().awaits_server_with_room(state, at.0, now) && self.claims_trash(state, at, full, now)
+        let (inode, _) = at;
+        !self.space().awaits_server_with_room(state, inode, now) && self.claims_trash(state, at, full, now)
     }
 
     /// Whether unlinked files with chunks are about to be reaped. Recalls their idle leases, which delay that.
@@ -269,6 +275,8 @@ impl Placer<'_> {
     ) -> bool {
         let mut orphans = state.namespace().orphans(EXAMINED_MAX);
         let shortages = &mut *self.shortages;
+        // An orphan frees no space soon if it is the file being written, if a commit will link it back, if it is small
+        // enough to be inline, or if it has stayed open for a while.
         orphans.retain(|orphan| {
             Some(*orphan) != writing
                 && !state.path_table().awaits_commit(*orphan)
@@ -300,6 +308,8 @@ impl Placer<'_> {
         let at = (lease.inode, lease.index);
         // The request waits either for a private copy of the patch, or for an erasure-coded chunk to be decoded.
         let lacks_space = if state.shared_chunks().needs_copy(at) {
+            // Space is not the obstacle while a clone must come first or the copy has begun. Just after this master has
+            // started, servers with space may not have connected yet.
             if state.cuts().awaits_clone(at, false)
                 || state.shared_chunks().pending_copy(at).is_some()
                 || self.cluster.is_young(now)
@@ -321,9 +331,10 @@ impl Placer<'_> {
 /// Whether the next lease of a chunk is that of a new patch over it. A patch needs servers: without any, the writer of
 /// a chunk that a mirror's round has pinned waits for a clone or for the end of that round instead.
 fn needs_patch(state: &MetaState, chunk: ChunkId, row: &ChunkRow, has_servers: bool) -> bool {
-    row.layout.code().is_some() && row.lease.is_none()
-        || state.shared_chunks().is_immutable(chunk, row)
-            && !state.cuts().awaits_clone((row.inode, row.index), has_servers)
+    let is_idle_encoded = row.layout.code().is_some() && row.lease.is_none();
+    is_idle_encoded
+        || (state.shared_chunks().is_immutable(chunk, row)
+            && !state.cuts().awaits_clone((row.inode, row.index), has_servers))
 }
 
 /// Returns the placement of a new chunk of a file, according to its class.
@@ -424,12 +435,15 @@ fn choose_for(
     let registry = &cluster.registry;
     let from = writer.map_or("", |writer| writer.region);
     let has_failed = |region: &str| leave_out.iter().any(|server| registry.region_of(*server) == region);
+    // The closure tells which regions the writer is unlikely to reach: another one whose link is down, or in which a
+    // server was left out.
     choose_across(&request, rule, &|region| {
         region != from && (registry.links.is_down(from, region) || has_failed(region))
     })
 }
 
-/// Returns the number of copies of a chunk in the default class.
+/// Returns the number of copies of a chunk in the default class. Without that class it is the number in the cluster's
+/// settings, and before the bootstrap that in this master's configuration.
 pub(crate) fn copies(config: &ServiceConfig, state: &MetaState) -> u8 {
     let default = state.goals().class(ClassId::from_raw(0));
     let goal = default.map(|class| u8::try_from(class.keep.copies().len()).unwrap_or(u8::MAX));

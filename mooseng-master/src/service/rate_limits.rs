@@ -125,7 +125,7 @@ pub(super) fn describe(root: &MetaState, change: &RateChange) -> (String, String
     (name, message)
 }
 
-/// What limits know a session's client by.
+/// The properties of a session's client by which a limit can select it.
 #[derive(Debug)]
 struct Identity<'a> {
     /// The session's stored name.
@@ -135,7 +135,7 @@ struct Identity<'a> {
 }
 
 impl Identity<'_> {
-    /// Returns what a limit on all that the client does may name, the narrowest first.
+    /// Returns the subjects whose limits apply to all that the client does, the narrowest first.
     fn subjects(&self) -> Vec<Subject> {
         let names = selectors(display_name(self.name), self.address).into_iter().map(Subject::Client);
         names.chain(export_of(&self.client).map(Subject::Export)).collect()
@@ -188,6 +188,7 @@ fn limited_clients(
         let identity =
             Identity { name: &row.name, client: row.client, address: cluster.versions.address(conn) };
         let mut subjects = identity.subjects();
+        // An S3 gateway works for several exports, so the limits of those that it reports using apply too.
         if let Some(report) = report
             && identity.is_gateway()
         {

@@ -13,8 +13,10 @@ pub(super) fn build(state: &MetaState) -> RoleReport {
     RoleReport {
         state: own,
         is_member: state.members().is_some(),
-        has_own_files: own.was_primary() && state.cells().has_local_files()
-            || own.role.primary != state.cell() && !state.trees().tree_snapshots().is_empty(),
+        // No other cell has what a failback left in a former primary, or the tree snapshots of a cell that is not the
+        // primary.
+        has_own_files: (own.was_primary() && state.cells().has_local_files())
+            || (own.role.primary != state.cell() && !state.trees().tree_snapshots().is_empty()),
         bases,
     }
 }

@@ -1,4 +1,7 @@
 //! Requests that start a promotion, and the wait of a restarted primary. The role worker does the rest.
+//!
+//! A promotion makes a mirror the primary of its junction. A `Role` names a primary and a generation, which each
+//! promotion raises, so the greater of two roles is the later one.
 
 mod loss;
 
@@ -37,9 +40,8 @@ pub(super) fn promote(
     let junction = map.junction_of(group.cell());
     let target = junction
         .and_then(|junction| map.cells_of(junction.id).find(|cell| u32::from(cell.id.raw()) == request.cell));
-    let (Some(heard), Some(target)) =
-        (junction.and_then(|junction| groups.reports().greatest_role(map, junction)), target)
-    else {
+    let heard = junction.and_then(|junction| groups.reports().greatest_role(map, junction));
+    let (Some(heard), Some(target)) = (heard, target) else {
         return rejected(format!(
             "cell {} is not a mirror of {}: see `mooseng mirror status`",
             request.cell,
@@ -65,6 +67,7 @@ pub(super) fn promote(
         loss::describe(groups, group.state(), now, &mut reply);
         RoleCommand::Force { generation: reply.generation }
     } else if own.successor == Some(target.id) {
+        // This promotion is under way already.
         return respond(&reply);
     } else {
         check_planned(groups, group, now.mono, target.id)?;

@@ -119,6 +119,7 @@ fn checked(found: &CheckReport) -> pb::CheckReply {
 }
 
 pub(super) fn named(names: &[Names]) -> pb::FindNamesReply {
+    // The object that crosses the limit is still included, so that every reply has at least one.
     let mut bytes = 0;
     let fitting = names.iter().take_while(|names| {
         let fits = bytes < PATHS_BYTES;
@@ -134,7 +135,8 @@ pub(super) fn named(names: &[Names]) -> pb::FindNamesReply {
     pb::FindNamesReply { objects: fitting.map(object).collect() }
 }
 
-/// Whether an object is at or below one of the paths, or is a directory that its restore would need.
+/// Whether an object is at or below one of the paths, or is a directory above one, which a restore would need. An empty
+/// list selects every object.
 fn is_wanted(entry: &TrashEntry, paths: &[Bytes]) -> bool {
     let is_at_or_below = |path: &[u8], above: &[u8]| {
         path.strip_prefix(above.strip_suffix(b"/").unwrap_or(above))
@@ -169,6 +171,7 @@ fn listed(trashed: &[TrashEntry], deleters: &[Author], paths: &[Bytes]) -> schem
     };
     let objects =
         page.iter().enumerate().filter(|(_, trashed)| is_wanted(trashed, paths)).map(object).collect();
+    // The next page begins at the first object that did not fit. 0 ends the listing.
     let next = rest.first().map_or(0, |trashed| trashed.attr.inode.raw());
     schema::ListTrashReply { objects, next }
 }

@@ -29,6 +29,7 @@ pub(crate) struct Scans {
     expected: Option<(&'static str, u64)>,
     /// The cell of the running scan.
     cell: Option<CellId>,
+    /// The rows that the running scan has read. Its thread updates this.
     rows: Arc<AtomicU64>,
 }
 
@@ -89,6 +90,7 @@ impl Scans {
         if !self.running.is_empty() {
             return;
         }
+        // The scan reads the store, which lacks the entries that are applied only in memory. A later call starts it.
         if group.storage().durable_index() < index {
             return group.flush(now);
         }

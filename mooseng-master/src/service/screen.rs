@@ -37,7 +37,7 @@ impl Screen<'_> {
         is_admitted
     }
 
-    /// Replaces an inode number that the client may not name.
+    /// Replaces an inode number that the client may not name by one that does not exist.
     pub(super) fn mask(&self, raw: &mut u64) {
         if !self.admits(*raw) {
             *raw = nowhere(self.state.cell()).raw();
@@ -58,6 +58,7 @@ impl Screen<'_> {
         match self.state.namespace().attributes(inode) {
             Ok(attr) if attr.kind == FileKind::Directory => view.check_entries(inode).is_ok(),
             Ok(_) => view.check_owner(inode).is_ok(),
+            // The object does not exist, so it must be one that the session is about to create.
             Err(_) => view.check_writable().is_ok() && view.has_reserved(inode),
         }
     }
@@ -72,9 +73,11 @@ impl Screen<'_> {
     /// Masks the file of a lock and checks the permission, before the leader looks for conflicting locks.
     pub(super) fn check_lock(&self, raw: &mut u64, mode: LockMode) -> Result<(), FsError> {
         self.mask(raw);
-        self.view
-            .check_lock_mode(inode(*raw), mode)
-            .or_else(|error| if is_denial(error) { Err(error) } else { Ok(()) })
+        match self.view.check_lock_mode(inode(*raw), mode) {
+            Err(error) if is_denial(error) => Err(error),
+            // Any other error, such as a missing file, is left to the ordinary handler.
+            _ => Ok(()),
+        }
     }
 
     /// Returns the command that makes these entries' objects visible by number, if any is not.

@@ -68,6 +68,7 @@ pub(crate) fn send_command(cluster: &Cluster, out: &mut Outbox, now: Now, comman
 }
 
 fn clone_command(tokens: &Tokens, now: Now, clone: CloneChunk) -> schema::CopyChunk {
+    // An empty list of ranges stands for the whole chunk. Otherwise the clone ends with its last range.
     let only = if let CloneScope::Only(ranges) = &clone.scope { ranges_to_wire(ranges) } else { Vec::new() };
     let mut command = schema::CopyChunk {
         length: only.last().map_or(clone.source.length, |last| last.to),
@@ -210,6 +211,8 @@ pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: Cop
     let version = ChunkVersion::from_raw(if is_plain_copy { command.version } else { command.made_of });
     for (address, index) in registry.repair_sources(ChunkId::from_raw(command.chunk), version, now.mono) {
         let index = u32::from(index);
+        // A plain copy can fall back on the same replica of another server. A command without a `source` reads shards,
+        // and gains those that it lacks. Index 0 stands for a full copy.
         if is_plain_copy && index == command.part && address != command.source {
             command.fallbacks.push(address);
         } else if command.source.is_empty()

@@ -1,4 +1,8 @@
 //! Cuts snapshots, and has pinned chunks cloned before they are written (docs/design/mirrors.md).
+//!
+//! A snapshot that is cut for a mirror's round *pins* its chunks until the subscriber has fetched them. A *clone*
+//! preserves the old content of a pinned chunk, so that its writer can go on. If that fails or takes too much space,
+//! the snapshot is *abandoned*, and the round with it.
 
 mod copies;
 mod jobs;
@@ -62,7 +66,7 @@ pub(crate) struct SnapshotWork {
     trees_due: Duration,
     /// The last patch that was examined for a merge. The next review continues after it.
     merged_to: Option<mooseng_meta::ExtentId>,
-    /// By subscriber, until it completes a round.
+    /// Each subscriber's last abandoned round, which is kept until the subscriber completes one.
     pub(super) abandonments: BTreeMap<CellId, Abandonment>,
     review_at: Duration,
     /// Whether the last review found no open snapshot, pin or clone.
@@ -107,7 +111,8 @@ impl SnapshotHandler<'_> {
         if self.leads && group.state().format_version() >= FormatVersion::CELLS {
             self.poll_cut(group, now.mono);
             self.review_snapshots(group, now.mono);
-            // A clone's id must exceed every id that its server stores.
+            // A clone's id must exceed every id that its server stores. After a restore, ids do so only once a new
+            // timeline has begun.
             if group.must_serve_reads(now.mono).is_ok() && !timelines.awaits_timeline(group, now.mono) {
                 self.poll_clones(group, now);
                 self.poll_trees(group, now);
@@ -154,7 +159,9 @@ impl SnapshotHandler<'_> {
                     | SnapshotCommand::Unsubscribe { subscriber },
                 ),
                 Reply::Done,
-            ) => drop(work.abandonments.remove(subscriber)),
+            ) => {
+                work.abandonments.remove(subscriber);
+            }
             _ => {}
         }
         self.poll_snapshots(timelines, group, now);
@@ -168,7 +175,8 @@ impl SnapshotHandler<'_> {
             return;
         }
         let was_holding = cutter.is_holding();
-        // Writers must not be held for a cut that would be refused.
+        // Writers must not be held for a cut that would be refused, so a request is dropped while a large rename is
+        // being recorded, or if its subscriber has an open snapshot.
         let may_cut = !state.path_table().is_moving_paths();
         cutter.retain(now, |cell| {
             may_cut
@@ -207,9 +215,10 @@ impl SnapshotHandler<'_> {
             let subscribers = subscribers.into_iter().map(with_base).collect();
             let key_limit = KEY_LIMIT_DEFAULT;
             let stalled = Vec::from_iter(stalled);
-            let cut = match stalled.is_empty() {
-                true => SnapshotCommand::Cut { subscribers, key_limit },
-                false => SnapshotCommand::CutDespite { subscribers, key_limit, stalled },
+            let cut = if stalled.is_empty() {
+                SnapshotCommand::Cut { subscribers, key_limit }
+            } else {
+                SnapshotCommand::CutDespite { subscribers, key_limit, stalled }
             };
             propose(group, cut);
         }

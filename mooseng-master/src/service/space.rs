@@ -72,7 +72,8 @@ impl Space<'_> {
         self.availabilities.of(server) == Availability::Gone
     }
 
-    /// How many copies of a new chunk the class would place on the servers that `is_usable` accepts, whatever their space and load.
+    /// How many copies of a new chunk the class would place on the servers that `is_usable` accepts, whatever their
+    /// space and load. A result above 0 means that the class may use at least one of them.
     fn placeable(
         &self,
         state: &MetaState,
@@ -94,6 +95,8 @@ impl Space<'_> {
         let class = state.goals().class_for(inode);
         let is_serving = |server: &KnownServer| server.is_up(now) && server.mode == ServerMode::Normal;
         let none_serves = self.placeable(state, class.as_ref(), |_, server| is_serving(server)) == 0;
+        // If no server of the class serves, any absent one is awaited. Otherwise those that serve are full, and an
+        // absent one is awaited only if it may have space and may return.
         self.placeable(state, class.as_ref(), |id, server| {
             let may_have_space = server.heard.is_none() || server.free_bytes() > 0;
             let is_away = !is_serving(server) && server.mode != ServerMode::Draining;
@@ -127,7 +130,8 @@ impl Space<'_> {
     pub(super) fn freeing_servers(&self, state: &MetaState, now: Duration) -> BTreeSet<ServerId> {
         let dead = state.chunk_table().dead_chunks(ChunkId::from_raw(0), EXAMINED_MAX);
         let is_freeing = |id: ServerId, server: &KnownServer| {
-            // A new copy may be unreported, but one on a failed disk is never deleted.
+            // A deletion is due if the server reports the replica. A new copy may be unreported, so an unconfirmed
+            // deletion counts too, unless the server has a failed disk: a copy there is never deleted.
             let is_sound = server.disks.iter().all(|disk| !disk.failed);
             let is_due = |replica: &ReplicaId| {
                 self.cluster.registry.copy(id, *replica).is_some()
@@ -182,6 +186,7 @@ impl Space<'_> {
         let mut total = 0u64;
         for object in objects {
             let Ok(attr) = state.namespace().attributes(object.inode) else { continue };
+            // The layout of the file's first chunk stands for that of all its chunks.
             let first = state.shared_chunks().extents_from(object.inode, ChunkIndex::from_raw(0), 1);
             let Some((chunk, row)) = first.first() else { continue };
             let replicas = row.layout.replicas(*chunk).count() as u64;
@@ -216,7 +221,10 @@ impl Space<'_> {
         let code = class.as_ref().and_then(|class| class.goal(ClassState::Create).code());
         match code.filter(|code| usize::from(code.shards()) <= usable.len()) {
             Some(code) => free / u64::from(code.shards()) * u64::from(code.data()),
-            None => free / goal_of(class.as_ref()).copies().len().min(usable.len()).max(1) as u64,
+            None => {
+                let copies = goal_of(class.as_ref()).copies().len().min(usable.len());
+                free / copies.max(1) as u64
+            }
         }
     }
 
@@ -231,11 +239,11 @@ impl Space<'_> {
     ) -> bool {
         let class = state.goals().class_for(row.inode);
         let length = state.chunk_table().copy_length(row);
-        let counts = |id, server: &KnownServer| server.mode != ServerMode::Draining && !self.is_gone(id);
+        let is_eligible = |id, server: &KnownServer| server.mode != ServerMode::Draining && !self.is_gone(id);
         let fitting = self.placeable(state, class.as_ref(), |id, server| {
             let has_copy = self.cluster.registry.copy(id, ReplicaId::full_copy(chunk)).is_some();
-            counts(id, server) && (has_copy || !server.is_up(now) || server.space_for_copies() >= length)
+            is_eligible(id, server) && (has_copy || !server.is_up(now) || server.space_for_copies() >= length)
         });
-        fitting >= self.placeable(state, class.as_ref(), counts)
+        fitting >= self.placeable(state, class.as_ref(), is_eligible)
     }
 }

@@ -40,6 +40,7 @@ pub(crate) struct StorageReports {
 
 impl StorageReports {
     pub(super) fn record(&mut self, from: MasterId, report: pb::StorageReport, now: Duration) {
+        // An empty report says that the problems of its master have ended.
         if report == pb::StorageReport::default() {
             self.received.remove(&from);
         } else if self.received.len() < REPORTS_MAX {
@@ -66,7 +67,7 @@ impl StorageReports {
             let has = |cell: CellId| report.damaged_cells.contains(&cell.raw().into());
             let is_damaged = has(cell);
             let is_full = report.is_full;
-            // No cell is served without the root cell's rows.
+            // No cell is served without the root cell's rows, so damage to those impairs the master in every cell.
             (is_damaged || is_full || has(CellId::ROOT)).then_some((*id, Impairment { is_damaged, is_full }))
         };
         self.received.iter().filter_map(impairment).collect()

@@ -1,5 +1,9 @@
 //! Detects that a cell was restored from a backup, by comparing its state with what the chunkservers have seen
 //! (`docs/design/restore.md`).
+//!
+//! A *timeline* is the history of a cell between two starts of its whole group. Every heartbeat reply gives the
+//! chunkserver a *mark*: the timeline, the applied index and the id counters. The server presents its latest mark when
+//! it registers, and so is a *witness*. A mark beyond the cell's state proves a *rollback*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,6 +48,7 @@ struct StartCheck {
     /// The newest session when this process first led. Later ones were opened after any restore.
     last_old_session: Option<SessionId>,
     next_proposal: Duration,
+    /// Whether the present hold on deletions has been logged.
     has_warned: bool,
 }
 
@@ -130,6 +135,7 @@ impl Timelines {
             Command::Cluster(
                 ClusterCommand::OpenSession { .. } | ClusterCommand::Cell(_) | ClusterCommand::Export(_),
             ) => true,
+            // Any change in a client's session may issue an id.
             _ => request.is_some(),
         };
         if issues_ids { Err(just_started()) } else { Ok(action) }
@@ -167,8 +173,9 @@ impl Timelines {
         let is_held = self.holds_deletions(group, now);
         let start = self.due_start(cluster, group, now);
         let check = self.starts.entry(group.cell()).or_default();
-        let had_warned = std::mem::replace(&mut check.has_warned, is_held);
-        if is_held && !had_warned {
+        let must_warn = is_held && !check.has_warned;
+        check.has_warned = is_held;
+        if must_warn {
             tracing::error!(
                 cell = %group.cell(),
                 "the metadata was restored or force-recovered, and may be behind the chunkservers; nothing is deleted until you run `mooseng cluster confirm-restore`"
@@ -183,6 +190,7 @@ impl Timelines {
             return;
         }
         check.next_proposal = now + PROPOSE_EVERY;
+        // A rollback ends the sessions that the restored state brought back.
         let is_ended = |session: &SessionId| start.is_rollback() && *session <= last_old;
         let ended = sessions().filter(is_ended).take(ENDED_MAX).collect();
         let number = state.timelines().timeline().number + 1;

@@ -85,9 +85,10 @@ impl Unanswered {
 
     /// Returns the span of a request, in which its work continues.
     pub(super) fn span(&self, conn: ConnId, header: Header) -> Span {
-        let watched =
-            tracing::span_enabled!(Level::DEBUG).then(|| self.requests.get(&(conn, header.request)));
-        watched.flatten().map_or_else(Span::none, |watched| watched.span.clone())
+        if !tracing::span_enabled!(Level::DEBUG) {
+            return Span::none();
+        }
+        self.requests.get(&(conn, header.request)).map_or_else(Span::none, |watched| watched.span.clone())
     }
 
     pub(super) fn answered(&mut self, conn: ConnId, header: Header, error: Option<&CallError>) {

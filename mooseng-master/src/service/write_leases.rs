@@ -1,5 +1,8 @@
 //! Handles requests that conflict with a chunk write lease: recalls the lease, and proposes the parked request once the
 //! lease is gone.
+//!
+//! Other obstacles park a request too, such as a snapshot or a lost chunk. They appear as a `LeaseConflict` whose
+//! holder is `NO_SESSION`.
 
 pub(super) mod recall;
 
@@ -40,8 +43,8 @@ impl Parking<'_> {
             .or_else(|| self.parked.tree_cuts.blocking(state, proposal))
     }
 
-    /// Whether a writer waits for the merge of a stack that has lost a chunk, which nothing is going to bring back. An
-    /// absent server may return after any time, so its writers keep waiting.
+    /// Whether a writer waits for the merge of a stack of patches that has lost a chunk, which nothing is going to
+    /// bring back. An absent server may return after any time, so its writers keep waiting.
     pub(super) fn awaits_lost_data(
         &self,
         state: &MetaState,

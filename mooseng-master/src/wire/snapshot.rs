@@ -33,6 +33,7 @@ pub(crate) fn send(
     is_distant: bool,
     throttle: &dyn Fn(usize) -> bool,
 ) -> Result<Sent, SnapshotError> {
+    // `rows` counts those that the receiver has acknowledged. `frame_bytes` is the size of `unsent`.
     let mut rows = 0;
     let mut unsent = pb::SnapshotRows::default();
     let mut frame_bytes = 0;
@@ -53,6 +54,7 @@ pub(crate) fn send(
             }
             SnapshotFrame::End(Ending { rows, hash }) => Some(pb::SnapshotEnd { rows, hash }),
         };
+        // Rows for a distant master are collected into large frames. A near one gets each batch at once.
         let is_due = !is_distant || end.is_some() || frame_bytes >= DISTANT_FRAME_BYTES;
         if is_due && !unsent.rows.is_empty() {
             let part = std::mem::take(&mut unsent);

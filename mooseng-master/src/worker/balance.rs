@@ -54,7 +54,7 @@ enum Scan {
     Ended,
 }
 
-/// The transfers in progress, measured against their limits. Those that keep failing take no place.
+/// The transfers in progress, measured against their limits. Those that keep failing are not counted.
 struct Window {
     /// The transfers that count against `TRANSFERS_MAX`: the large ones, and the small ones beyond their own limits.
     count: usize,
@@ -97,12 +97,13 @@ impl Balance {
     fn choose(&mut self, round: &mut Round<'_>, fills: &mut Fills) -> Scan {
         let percent = self.tuning.balance_percent;
         let overfull = fills.overfull(percent);
-        let from_here = self.at.and_then(|(server, next)| {
-            overfull.iter().position(|other| *other == server).map(|place| (place, next))
+        // If the server being scanned is no longer overfull, the scan starts again with the fullest one.
+        let resumed = self.at.and_then(|(server, next)| {
+            overfull.iter().position(|other| *other == server).map(|rank| (rank, next))
         });
         let ids = chunk_ids(round.group.cell());
-        let (place, start) = from_here.unwrap_or((0, ids.start));
-        let Some(&from) = overfull.get(place) else { return Scan::Ended };
+        let (rank, start) = resumed.unwrap_or((0, ids.start));
+        let Some(&from) = overfull.get(rank) else { return Scan::Ended };
         let (replicas, next) = round.registry.search_replicas(Some(from), start..ids.end, EXAMINED_MAX);
         let mut window = Window::of(round, from, percent);
         let mut routes = RouteLimit::of(round.ledger, round.now);
@@ -120,8 +121,8 @@ impl Balance {
                 round.ledger.mark(replica.chunk(), round.now);
             }
         }
-        let other = overfull.get(place + 1).map(|other| (*other, ids.start));
-        self.at = if next < ids.end { Some((from, next)) } else { other };
+        let next_server = overfull.get(rank + 1).map(|other| (*other, ids.start));
+        self.at = if next < ids.end { Some((from, next)) } else { next_server };
         if self.at.is_some() { Scan::Going } else { Scan::Ended }
     }
 }
@@ -184,7 +185,7 @@ fn working(ledger: &Ledger) -> impl Iterator<Item = (&ChunkId, &Transfer)> {
 /// transfers of large copies.
 fn end_transfers(round: &mut Round<'_>) -> Vec<(ChunkId, Transfer)> {
     let state = round.group.state();
-    let is_over = |(chunk, transfer): (&ChunkId, &Transfer)| {
+    let chunk_if_over = |(chunk, transfer): (&ChunkId, &Transfer)| {
         let row = state.chunk(*chunk).filter(|row| row.lease.is_none());
         let is_over = row.is_none_or(|row| {
             let has: Vec<ServerId> = row.layout.replicas(*chunk).map(|(server, _)| server).collect();
@@ -192,20 +193,21 @@ fn end_transfers(round: &mut Round<'_>) -> Vec<(ChunkId, Transfer)> {
                 let goals = round.inspector().demand(*chunk, &row).while_written();
                 copies_wanted(&goals, &has, &[], round.registry, state.cells().home_region())
             };
-            transfer.is_over(&has, row.layout.code().map_or_else(wanted, |_| has.len()))
+            let wanted_count = if row.layout.code().is_some() { has.len() } else { wanted() };
+            transfer.is_over(&has, wanted_count)
         });
         let is_absent = |server| round.ledger.availabilities.of(server) != Availability::Serving;
         let is_blocked =
             is_absent(transfer.from) || is_absent(transfer.to) || round.ledger.stuck.contains(*chunk);
         (is_over || is_blocked || transfer.until <= round.now).then_some(*chunk)
     };
-    let over: Vec<ChunkId> = round.ledger.transfers.iter().filter_map(is_over).collect();
+    let over: Vec<ChunkId> = round.ledger.transfers.iter().filter_map(chunk_if_over).collect();
     let mut completed = Vec::new();
     for chunk in over {
         let is_listed = |server| {
             state
                 .chunk(chunk)
-                .is_some_and(|row| row.layout.replicas(chunk).any(|replica| replica.0 == server))
+                .is_some_and(|row| row.layout.replicas(chunk).any(|(holder, _)| holder == server))
         };
         let ended = round.ledger.transfers.remove(&chunk);
         let ended =
@@ -268,6 +270,7 @@ fn target(
                 return None;
             }
             let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
+            // Shards are numbered from 1, in the order of the row's servers.
             let index = u8::try_from(listed.iter().position(|server| *server == from)? + 1).ok()?;
             let demand = round.inspector().demand(chunk, &row);
             let bytes = code.shard_length(index, round.state().chunk_table().copy_length(&row));

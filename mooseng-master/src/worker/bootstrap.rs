@@ -35,6 +35,7 @@ impl Worker for Bootstrap {
         if round.state().settings().is_some() || !all_masters_vote(round.group) {
             return;
         }
+        // A cell of the map takes its settings from the root cell. The rest of this function starts any other group.
         if let Some(root) = round.root.map(|root| root.group.state())
             && let Some(cell) = root.cell_map().cell(round.group.cell())
         {

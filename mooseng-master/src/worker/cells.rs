@@ -33,11 +33,13 @@ impl Worker for ManageCells {
         }
         let map = round.group.state().cell_map();
         let is_ready = |id| round.reports.fresh(id, round.now).is_some_and(|report| report.ready);
+        // The founding members of a shared directory become active together, so each waits until all are ready.
         let cells = map.cells.values().filter(|cell| {
             cell.phase != CellPhase::Creating || map.created_with(cell).into_iter().all(is_ready)
         });
         let steps: Vec<_> =
             cells.filter_map(|cell| next_step(cell, round.reports.fresh(cell.id, round.now)?)).collect();
+        // A report that shows a later role than the map has reveals a promotion.
         let promotions = map.junctions.values().filter_map(|junction| {
             round.reports.greatest_role(map, junction).filter(|role| Some(*role) > junction.role())
         });
@@ -63,12 +65,14 @@ impl ManageCells {
         };
         let is_alone =
             round.root.is_some_and(|root| root.group.state().cell_map().siblings(cell).next().is_none());
-        if attempt <= round.state().cells().cell_state().answered_attempt
-            || round.state().members().is_some_and(|members| has_peers(members) || !is_alone)
-        {
+        let is_answered = attempt <= round.state().cells().cell_state().answered_attempt;
+        if is_answered || round.state().members().is_some_and(|members| has_peers(members) || !is_alone) {
             return;
         }
-        let since = self.unanswered.filter(|(known, _)| *known == attempt).map_or(round.now, |(_, at)| at);
+        let since = match self.unanswered {
+            Some((seen, since)) if seen == attempt => since,
+            _ => round.now,
+        };
         self.unanswered = Some((attempt, since));
         if round.state().namespace().orphans(1).is_empty() || round.now >= since + REAP_WAIT {
             round.propose(CellCommand::Seal { cell, attempt });

@@ -50,10 +50,12 @@ impl Worker for DeleteDeadChunks {
             round.registry.clear_deletions_of(round.group.cell());
         }
         let dead = round.state().chunk_table().dead_chunks(ChunkId::from_raw(self.from), DEAD_MAX);
-        self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |dead| dead.0.raw() + 1) };
+        // A short page is the last one, so the next round starts over.
+        self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |(last, _)| last.raw() + 1) };
         let mut deleted = Vec::new();
         let mut deleted_replicas = Vec::new();
         let mut server_commands: Vec<(ServerId, Vec<ReplicaId>)> = Vec::new();
+        // A spared chunk is one that a faulty command removed while it was needed, and that the state put back.
         if let Some(chunk) = round.state().chunk_table().spared_chunk() {
             self.report(chunk);
         }
@@ -107,6 +109,9 @@ fn dropped_replicas(
     }
     let reported = round.registry.replicas(chunk).into_iter();
     let up = reported.filter(|(id, ..)| server(id).is_some_and(|server| server.is_up(round.now)));
-    up.filter_map(|(id, index, _)| Some((id, listed.iter().find(|(_, replica)| replica.index() == index)?.1)))
-        .collect()
+    up.filter_map(|(id, index, _)| {
+        let (_, replica) = listed.iter().find(|(_, replica)| replica.index() == index)?;
+        Some((id, *replica))
+    })
+    .collect()
 }

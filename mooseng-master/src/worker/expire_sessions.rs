@@ -63,8 +63,10 @@ impl Worker for ExpireSessions {
         let can_lapse = round.state().format_version() >= FormatVersion::RECLAIM;
         let reclaim = if can_lapse { round.limits.tuning.session_reclaim } else { Duration::ZERO };
         expel_revoked(round);
+        // Silence counts only up to this time. It lags while this master is too busy to accept connections.
         let until = round.registry.congestion.silence_until(round.now);
         let mut due = round.sessions.due_to_end(until, self.timeout, reclaim);
+        // The sessions of gateways have a shorter time to be reclaimed.
         if reclaim > GATEWAY_RECLAIM {
             let mut gateways = round.sessions.due_to_end(until, self.timeout, GATEWAY_RECLAIM);
             gateways.retain(|id| !due.contains(id));

@@ -33,7 +33,9 @@ impl Worker for FollowRegions {
     fn work(&mut self, round: &mut Round<'_>) {
         let regions = round.group.state().regions();
         let Some(rule) = regions.protection() else {
-            if self.assessed_for.take().is_some() {
+            // The rule of regions does not apply. If it did until now, what was derived from it is cleared.
+            if self.assessed_for.is_some() {
+                self.assessed_for = None;
                 round.registry.links = Links::default();
                 round.ledger.dependent = Default::default();
                 round.ledger.sweep_rows();
@@ -46,12 +48,12 @@ impl Worker for FollowRegions {
             self.assessed_for = Some((rule.layout.clone(), version));
             round.ledger.sweep_rows();
         }
-        // Protection forbade removing the lost copies of dependent chunks, which is their first repair step. Once it
-        // ends, they are assessed again.
-        let was_protected = std::mem::replace(&mut self.was_protected, rule.is_protected());
-        if was_protected && !rule.is_protected() {
+        // A dependent chunk would not survive the loss of some region. Protection forbids removing its lost copies,
+        // which is its first repair step. So once protection ends, these chunks are assessed again.
+        if self.was_protected && !rule.is_protected() {
             round.ledger.sweeps.request(Scope::Dependent);
         }
+        self.was_protected = rule.is_protected();
         let until = round.registry.congestion.silence_until(round.now);
         round.ledger.failover.silence_until = (until < round.now).then_some(until);
         let seen = Observation {
@@ -87,7 +89,7 @@ fn links(layout: &RegionLayout, manager: &RegionManager, now: Duration) -> Links
 
 /// Returns the condition of the chunks. They are not known to be clean while a server's copies are taken on trust.
 fn chunks(round: &Round<'_>, rule: Protection<'_>) -> Chunks {
-    let is_undecided = round.registry.iter().any(|(server, known)| {
+    let has_undecided_server = round.registry.iter().any(|(server, known)| {
         let is_excused = matches!(known.mode, ServerMode::Maintenance { .. });
         let is_undecided = match round.ledger.availabilities.of(server) {
             Availability::Serving => !(known.is_up(round.now) && known.has_reported(round.group.cell())),
@@ -98,7 +100,7 @@ fn chunks(round: &Round<'_>, rule: Protection<'_>) -> Chunks {
     });
     if !round.ledger.dependent.is_empty() {
         Chunks::Dependent
-    } else if is_undecided || !round.ledger.is_complete() {
+    } else if has_undecided_server || !round.ledger.is_complete() {
         Chunks::Unknown
     } else {
         Chunks::Clean

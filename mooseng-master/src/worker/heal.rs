@@ -80,6 +80,7 @@ impl Heal {
         let limits = round.limits;
         let cell = round.group.cell();
         let with_patience = regions::with_patience(round, led_since);
+        // A server's silence counts only up to this time. It lags while this master is too busy to accept connections.
         let until = round.registry.congestion.silence_until(now);
         let availability = move |(id, server): (ServerId, &KnownServer)| {
             let in_maintenance = matches!(server.mode, ServerMode::Maintenance { .. });
@@ -138,7 +139,8 @@ impl Heal {
         self.ageing_due = round.now + pause;
     }
 
-    /// Schedules sweeps of the stuck chunks. No report on a chunk signals that some server has gained space.
+    /// Schedules sweeps of the stuck chunks, which no server can take at present. No report on a chunk signals that
+    /// some server has gained space.
     fn follow_space(&mut self, round: &mut Round<'_>) {
         let Some(stuck) = u32::try_from(round.ledger.stuck.len()).ok().filter(|count| *count > 0) else {
             return;
@@ -155,7 +157,7 @@ impl Heal {
         }
     }
 
-    /// Reads some pages of the holders of widely shared chunks.
+    /// Reads some pages of the holders of widely shared chunks, which are the files that share them.
     fn scan_holders(round: &mut Round<'_>, pages: usize) {
         for _ in 0..pages {
             if let Some(chunk) =
@@ -255,7 +257,9 @@ impl Worker for Heal {
             });
         } else {
             self.examine_due(round, STEP_MAX, self.spare_time());
-            Self::scan_holders(round, round.ledger.holder_scans.has_unknown().into());
+            if round.ledger.holder_scans.has_unknown() {
+                Self::scan_holders(round, 1);
+            }
         }
     }
 

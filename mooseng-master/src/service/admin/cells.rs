@@ -65,6 +65,7 @@ fn create(
             "only a shared directory has several regions, an interval or a bandwidth limit".into(),
         );
     }
+    // An empty name means that the request names no region.
     let region = request.regions.first().map_or("", String::as_str);
     let names = parse_path(&request.path)?;
     let mut access = Access::new(leases, state, None, now);
@@ -167,28 +168,28 @@ fn resolve<'a>(
     names: &[FileName],
     access: &mut Access<'_>,
 ) -> Result<Found<'a>, CallError> {
-    let mut at = InodeId::ROOT;
+    let mut directory = InodeId::ROOT;
     let mut path = Path::new();
     let mut text = String::new();
-    access.entries(at);
+    access.entries(directory);
     for name in names {
-        if let Some(junction) = state.cell_map().junction_at(at) {
+        if let Some(junction) = state.cell_map().junction_at(directory) {
             return rejected(format!("{text} is cell {}, and cells cannot be nested", junction.id.raw()));
         }
         text = format!("{text}/{}", shown(name.as_bytes()));
-        path.push((at, name.clone()));
-        at = match state.namespace().attributes_at(at, name) {
+        path.push((directory, name.clone()));
+        directory = match state.namespace().attributes_at(directory, name) {
             Ok(attr) if attr.kind == FileKind::Directory => attr.inode,
             Ok(_) => return rejected(format!("{text} is not a directory")),
             Err(FsError::NotFound) if path.len() == names.len() => return Ok(Found::Free(path)),
             Err(FsError::NotFound) => return rejected(format!("{text} does not exist: create it first")),
             Err(error) => return Err(error.into()),
         };
-        access.entries(at);
+        access.entries(directory);
     }
-    match state.cell_map().junction_at(at) {
+    match state.cell_map().junction_at(directory) {
         Some(junction) => Ok(Found::Junction(junction)),
-        None if state.namespace().attributes(at)?.size > 0 => rejected(format!(
+        None if state.namespace().attributes(directory)?.size > 0 => rejected(format!(
             "{text} is not empty: create the cell at a new directory, and then copy the files into it"
         )),
         None => Ok(Found::Free(path)),
@@ -252,6 +253,8 @@ fn remove(groups: &Groups, now: Now, request: &pb::RemoveCellRequest) -> Result<
         None if id.is_some_and(|id| map.was_removed(id)) => return respond(&pb::ChangeCellsReply::default()),
         None => return rejected(format!("there is no cell {number}: see `mooseng cell list`")),
     };
+    // The rules depend on the junction. First comes an established member of a shared directory that has other members,
+    // then a cell of a junction with mirrors, and last any other cell.
     if map.is_member(cell.id) && cell.phase != CellPhase::Creating && map.siblings(cell.id).next().is_some() {
         return members::remove(groups, now.mono, cell, request);
     }
@@ -274,8 +277,8 @@ fn remove(groups: &Groups, now: Now, request: &pb::RemoveCellRequest) -> Result<
             "cell {number} has no leader, so it may have files: start its masters, or destroy it with --force"
         ));
     }
-    // A report may be outdated, so the removal of an active cell leaves the decision to the cell. Its root directory is
-    // not counted.
+    // A report may be outdated, so an active cell decides for itself, after `BeginRemoval`, whether it is empty. Only a
+    // dry run and a cell that is being created are judged by the report. The count leaves out the root directory.
     let objects = report.map_or(0, |report| report.inodes.saturating_sub(1));
     if !request.force && objects > 0 && (request.dry_run || is_creating) {
         return rejected(format!(

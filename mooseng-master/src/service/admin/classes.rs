@@ -93,6 +93,7 @@ fn put(
         require_version(state, FormatVersion::ADMINISTRATION, "classes that keep deleted files")?;
     }
     must_survive_regions(state, &class)?;
+    // `request.change` names the class to change, and is empty if a class is to be created.
     let changed = if request.change.is_empty() { None } else { Some(find(state, &request.change)?.0) };
     if let Some((id, _)) = state.goals().class_named(&class.name)
         && changed != Some(id)
@@ -221,6 +222,7 @@ fn remove(
             .map(|others| others.saturating_add(own))
             .map_err(|unknown| unknown.error(&format!("whether class {} is in use", class.name)))
     };
+    // `objects_of` gives `None` for the default class, whose objects are not counted.
     match group.state().goals().objects_of(id).map(in_cells).transpose()? {
         None => rejected(format!("class {} stays: it is the default class", class.name)),
         Some(objects) if objects > 0 => rejected(format!(
@@ -239,13 +241,14 @@ fn set(group: &Group, request: pb::SetClassRequest) -> Result<Action, CallError>
     let (id, class) = match find(state, &request.name) {
         Ok(found) => found,
         Err(unknown) => {
-            // The name of a derived class spells out its definition. That definition may equal an existing class.
+            // The name may be that of a derived class, which spells out its definition: `3` keeps three copies, and
+            // `gold.trash-24h` is `gold` with another retention. That definition may equal an existing class.
             let class = derived::define(&request.name, |base| Some(state.goals().class_named(base)?.1))
                 .ok_or(unknown)?;
-            let Some(base) = state.goals().class_named(&class.name) else {
+            let Some(existing) = state.goals().class_named(&class.name) else {
                 return derive(group, class, &request);
             };
-            base
+            existing
         }
     };
     // Only the root cell spans regions. Other cells confine the goals to their own region.
@@ -297,6 +300,7 @@ fn explain(
     request: &pb::ExplainClassRequest,
 ) -> Result<Action, CallError> {
     at_most(request.inodes.len(), SET_CLASS_MAX, "inodes")?;
+    // `class_for` gives the default class for a missing object, so `class_of` first checks that the object exists.
     let name = |inode: InodeId| {
         let class = state.goals().class_of(inode).ok().and_then(|_| state.goals().class_for(inode));
         match class {

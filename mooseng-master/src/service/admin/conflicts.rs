@@ -52,13 +52,17 @@ pub(crate) fn list(
 fn page(state: &MetaState, request: &pb::ListConflictsRequest) -> Result<pb::ListConflictsReply, BadMessage> {
     let mut reply = pb::ListConflictsReply::default();
     let named = state.path_table().key_at(&request.path);
+    // An exact request asks only for the conflict at its path. Any other also asks for those below it.
     if request.exact {
         reply.conflicts.extend(named.and_then(|key| state.path_table().conflict(&key)).map(to_wire));
         return Ok(reply);
     }
-    let after = (!request.after.is_empty())
-        .then(|| parse_cursor(&request.after).ok_or(BadMessage { field: "after" }));
-    let keys = state.path_table().conflict_paths(after.transpose()?.as_ref(), PAGE_MAX);
+    let after = if request.after.is_empty() {
+        None
+    } else {
+        Some(parse_cursor(&request.after).ok_or(BadMessage { field: "after" })?)
+    };
+    let keys = state.path_table().conflict_paths(after.as_ref(), PAGE_MAX);
     let above = request.path.strip_suffix(b"/").unwrap_or(&request.path);
     let mut bytes = 0;
     for (count, key) in (1..).zip(&keys) {
@@ -108,10 +112,8 @@ pub(crate) fn resolve(
 ) -> Result<Action, CallError> {
     at_most(request.discard.len(), DISCARD_MAX, "discard")?;
     let state = member_state(group, now)?;
-    let checked = resolution(state, request).ok_or(FsError::Stale);
-    let resolution = checked
-        .and_then(|resolution| state.path_table().check_resolution(&resolution).map(|()| resolution))
-        .map_err(explained)?;
+    let resolution = resolution(state, request).ok_or_else(|| explained(FsError::Stale))?;
+    state.path_table().check_resolution(&resolution).map_err(explained)?;
     if request.dry_run {
         return respond(&pb::ResolveConflictReply {});
     }

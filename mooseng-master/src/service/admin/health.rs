@@ -28,7 +28,8 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     let overdue_snapshots = super::snapshots::overdue(group.state(), now.wall);
     let quotas = super::quotas::near_limit(group, now);
     let now = now.mono;
-    // A new leader, or one to which a server has returned, lacks the copies that have not been reported yet.
+    // The totals are provisional while they may lack copies that exist. A new leader, or one to which a server has
+    // returned, lacks those that have not been reported yet.
     let all_up = view.cluster.registry.iter().all(|(_, server)| server.is_up(now));
     let provisional = all_up && view.cluster.registry.iter().any(|(_, server)| !server.reported);
     let mut reply = schema::ChunkHealthReply { provisional, quotas, overdue_snapshots, ..Default::default() };
@@ -64,7 +65,8 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     reply.omitted_files =
         group.state().imports().sources().iter().map(|(_, source)| source.omitted.total()).sum();
     reply.provisional |= all_up && (ledger.sweeps.follows_a_server() || ledger.availabilities.away() > 0);
-    // A server that is down must not make the copies of others look lost while they connect, report or are counted.
+    // The cases above apply only while all servers are up. These apply even if one is down, so that the copies of the
+    // others do not look lost while their servers connect, report or are counted.
     let is_returning = |(id, server): (ServerId, &KnownServer)| {
         server.is_up(now)
             && server.has_reported(group.cell())
@@ -136,6 +138,7 @@ pub(crate) fn list_chunks(
     let inode = InodeId::from_raw(request.inode);
     let elsewhere = |cell| rejected(format!("it is in {cell}: select that cell with --cell"));
     let state = group.state();
+    // This is filled only for a request about one file, with the index in that file of each wanted chunk.
     let mut indexes = Vec::new();
     // The request selects one chunk (`only`), the chunks of one file (`inode`), or those in a condition. 0 means unset.
     let wanted: Vec<ChunkId> = if request.only != 0 && only.cell() != group.cell() {

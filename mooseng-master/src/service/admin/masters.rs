@@ -65,24 +65,25 @@ pub(crate) fn remove_master(
             member.name
         ));
     }
-    let left: Vec<MasterId> = group.node().voters().into_iter().filter(|id| *id != member.id).collect();
+    let remaining: Vec<MasterId> = group.node().voters().into_iter().filter(|id| *id != member.id).collect();
     let answering =
-        left.iter().filter(|id| **id == group.config().id || group.node().is_active(**id)).count();
-    let needed = left.len() / 2 + 1;
+        remaining.iter().filter(|id| **id == group.config().id || group.node().is_active(**id)).count();
+    let needed = remaining.len() / 2 + 1;
     if answering < needed {
         return rejected(format!(
             "without {} the group would have {} voters, of which {answering} respond and {needed} are needed: repair one of them first",
             member.name,
-            left.len()
+            remaining.len()
         ));
     }
     let warning = if is_root { regions::removal_warning(cluster, group, member, now) } else { None };
     let warning = warning.unwrap_or_default();
     let done =
-        format!("{} leaves; {} voters stay, {needed} of them needed{warning}", member.name, left.len());
+        format!("{} leaves; {} voters stay, {needed} of them needed{warning}", member.name, remaining.len());
     change(group, request.dry_run, MembershipChange::Remove(member.id), member.clone(), done)
 }
 
+/// Proposes a change of membership, unless this is a dry run. `done` describes it in the reply.
 fn change(
     group: &Group,
     dry_run: bool,
@@ -104,6 +105,7 @@ pub(crate) fn transfer_leader(
     request: &pb::TransferLeaderRequest,
 ) -> Result<Action, CallError> {
     group.must_lead()?;
+    // If the request names no master, the Raft node chooses the successor.
     let to = if request.master.is_empty() {
         group.node().successor()
     } else {

@@ -27,9 +27,13 @@ const GRACE_S: u32 = 7 * 24 * 60 * 60;
 
 /// Whether a path from the cell's root leads to this directory.
 pub(super) fn is_at(state: &MetaState, directory: InodeId, path: &[u8]) -> bool {
-    let step = |at, name| Some(state.namespace().attributes_at(at, &FileName::parse(name).ok()?).ok()?.inode);
-    path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).try_fold(state.cell().root(), step)
-        == Some(directory)
+    let mut reached = state.cell().root();
+    for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+        let Ok(name) = FileName::parse(name) else { return false };
+        let Ok(attr) = state.namespace().attributes_at(reached, &name) else { return false };
+        reached = attr.inode;
+    }
+    reached == directory
 }
 
 /// Returns the directory at a path from `top`. The inner `Err` is no failure: it is the action that makes the request
@@ -48,12 +52,10 @@ pub(crate) fn directory_at(
         return Ok(Err(access.wait()));
     }
     let (reached, _) = found?;
-    match reached {
-        junction if state.cell_map().junction_at(junction).is_some() => {
-            rejected("the directory is in another cell: send the request there".into())
-        }
-        directory => Ok(Ok(directory)),
+    if state.cell_map().junction_at(reached).is_some() {
+        return rejected("the directory is in another cell: send the request there".into());
     }
+    Ok(Ok(reached))
 }
 
 /// Returns `None` if the account has no quota, or is a deleted directory.
@@ -94,7 +96,7 @@ fn reply(
         accounts.filter_map(|account| Some((account, status(state, account, now)?))).take(PAGE).collect();
     let counts_unlinked = state.format_version() >= FormatVersion::INTEGRITY;
     let files = unlinked::charges(state, sessions, |account| {
-        counts_unlinked && found.iter().any(|entry| entry.0 == account)
+        counts_unlinked && found.iter().any(|(listed, _)| *listed == account)
     });
     for (account, mut quota) in found {
         let open = Amount::of_bytes(unlinked::total(files.iter().filter(|file| file.account == account)));
@@ -236,6 +238,7 @@ fn changed(old: Option<&Quota>, request: &schema::SetQuotaRequest) -> Result<Opt
             ));
         }
     }
+    // `zip` takes the lower limit for inodes and for bytes, so the result is unlimited only if all four limits are.
     let has_limit = soft.zip(hard, u64::min) != Amount::UNLIMITED;
     if !has_limit && request.grace_s.is_some() {
         return rejected("a grace period needs a limit".into());

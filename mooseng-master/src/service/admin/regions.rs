@@ -111,6 +111,7 @@ fn must_know_masters(group: &Group, now: Duration) -> Result<(), CallError> {
 /// Refuses new regions that cannot fulfil a goal of a storage class in use. A goal that the current regions cannot
 /// fulfil either is no obstacle.
 fn check_classes(state: &MetaState, new: &Regions) -> Result<(), CallError> {
+    // The objects of the default class are not counted (`None`), so it is always taken to be in use.
     for (_, class) in
         state.goals().classes().iter().filter(|(id, _)| state.goals().objects_of(*id) != Some(0))
     {
@@ -216,6 +217,7 @@ pub(crate) fn removal_warning(
     }
     let mut census = census(cluster, group, now);
     census.nodes.get_mut(region_of(group, member, now))?.voters -= 1;
+    // A region is indispensable if the voters outside it are no majority.
     let (indispensable, _) = census.indispensable();
     let region =
         indispensable.into_iter().find(|region| group.state().regions().layout.get(region).is_some())?;

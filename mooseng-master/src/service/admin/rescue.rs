@@ -48,6 +48,9 @@ pub(crate) fn accept(
     let Some(cell) = cells.led_mut(chunk.cell()) else {
         return Err(CallError::Unavailable { message: "this master has just become leader: retry".into() });
     };
+    // While a file has an open tail, only the copies of its last chunk record its length. The recovery of that length
+    // stalls while no copy answers, and `--force` then settles for the committed length. Even so the chunk has no copy,
+    // so the reply is an error in both cases.
     let tail = group.state().session_table().tails().iter().find(|(_, tail)| tail.chunk == chunk);
     if let Some((&inode, _)) = tail.filter(|(inode, _)| cell.leases.tails.is_stalled(**inode)) {
         if !request.force || request.dry_run {
@@ -151,6 +154,7 @@ fn diagnose_shards(view: &ShardView, code: Code, name: impl Fn(ServerId) -> Stri
         return "it has enough good shards, and the others are rebuilt from them".into();
     }
     let away = view.listed.iter().find(|(_, state)| matches!(state, CopyState::Away(_)));
+    // These are the missing shards that servers outside the chunk's row have. Index 0 stands for a full copy.
     let mut unlisted = BTreeSet::new();
     for &(_, index, state) in &view.unlisted {
         let is_current = matches!(state, CopyState::Good { version, .. } if version == view.committed);

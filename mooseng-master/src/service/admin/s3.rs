@@ -34,6 +34,7 @@ pub(crate) fn dispatch(
         secret: s3::secret(cluster_key, key.id, key.created.raw()),
         ..shown(state, key)
     };
+    // This adds a key, or revokes it if `is_valid` is false.
     let set = |key, is_valid, reply: pb::S3Key| {
         Ok(propose(ExportCommand::SetS3Key { key, is_valid }, Context::Prepared(reply.encode_to_vec())))
     };
@@ -73,6 +74,7 @@ pub(crate) fn dispatch(
                 .collect();
             respond(&pb::S3KeysReply { keys: keys.iter().map(with_secret).collect(), exports })
         }
+        // The remaining request lists the keys, without their secrets.
         _ => respond(&pb::S3KeysReply {
             keys: keys.iter().map(|key| shown(state, key)).collect(),
             exports: Vec::new(),
@@ -90,6 +92,7 @@ fn plan(state: &MetaState, now: Now, request: &pb::CreateS3KeyRequest) -> Result
             .map(|export| export.id)
             .ok_or_else(|| not_applied(FsError::NotFound, &request.export))
     };
+    // A key without an export is for the whole file system.
     let export = (request.export != s3::WHOLE).then(find).transpose()?;
     Ok(S3Key { id: request.id, export, uid: request.uid, gid: request.gid, created: now.wall, since: 0 })
 }

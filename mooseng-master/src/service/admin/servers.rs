@@ -74,7 +74,8 @@ fn set_mode(
     propose(groups, ClusterCommand::SetServerMode { server, mode })
 }
 
-/// Returns the number of a server's copies. The registry lists only those of the cells that this master leads.
+/// Returns the number of a server's copies. The registry lists only those of the cells that this master leads, so in a
+/// cluster with several cells the counts that the server reports for its disks are used.
 fn copies_on(cluster: &Cluster, groups: &Groups, server: ServerId) -> u64 {
     if groups.root().state().cell_map().is_empty() {
         return cluster.registry.count_replicas(server);
@@ -104,12 +105,14 @@ fn cells_that_need(
         let mut all = cluster.registry.candidates(now, &[]);
         all.retain(|candidate| cell.region.is_empty() || candidate.region == region);
         let others: Vec<_> = all.iter().filter(|candidate| candidate.server != server).copied().collect();
+        // The report does not count the objects of the default class (0), so that is always taken to be in use.
         let in_use = [ClassId::from_raw(0)].into_iter().chain(report.class_objects.keys().copied());
         for class in in_use.filter_map(|id| state.goals().class(id)) {
             let goal =
                 if cell.region.is_empty() { class.keep.clone() } else { class.keep.clone().within(region) };
             let before = Fit::of(&goal, class.strictness, &all);
             let after = Fit::of(&goal, class.strictness, &others);
+            // A class needs the server if its goal is met only with it, or if no copy at all has a place without it.
             if (before.is_met() && !after.is_met()) || (before.placed > 0 && after.placed == 0) {
                 found.push(format!("class {} ({goal}) needs it in cell {}", class.name, cell.id.raw()));
             }
@@ -198,9 +201,14 @@ pub(crate) fn is_empty(view: Overview<'_>, groups: &Groups, server: ServerId, no
     if !map.is_empty() && known.mode != ServerMode::Draining {
         return None;
     }
-    view.inheritance
-        .dependents(groups, now)
-        .try_fold(true, |is_empty, dependent| Some(is_empty && dependent.ok()?.1.drained.contains(&server)))
+    for dependent in view.inheritance.dependents(groups, now) {
+        // A cell without a current report leaves the answer unknown.
+        let (_, dependencies) = dependent.ok()?;
+        if !dependencies.drained.contains(&server) {
+            return Some(false);
+        }
+    }
+    Some(true)
 }
 
 fn find(cluster: &Cluster, raw: u32) -> Result<(ServerId, &KnownServer), CallError> {

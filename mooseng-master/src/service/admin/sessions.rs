@@ -25,6 +25,7 @@ pub(crate) fn list(
     now: Duration,
     request: &pb::ListSessionsRequest,
 ) -> Result<Action, CallError> {
+    // `only` selects a single session, whose inodes are then listed too. 0 selects all sessions.
     let is_wanted = |row: &SessionRow| {
         row.session.raw() > request.after && (request.only == 0 || row.session.raw() == request.only)
     };
@@ -51,9 +52,9 @@ fn status(
     let sessions = &cell.sessions;
     let address = conn.and_then(|conn| cluster.versions.address(conn)).or(sessions.last_address(session));
     let chunks = state.session_table().write_leases_of(session, LIST_MAX);
-    let listed = if with_inodes { LIST_MAX } else { 0 };
+    let inodes_max = if with_inodes { LIST_MAX } else { 0 };
     let written: BTreeSet<u64> =
-        chunks.iter().take(listed).filter_map(|chunk| Some(state.chunk(*chunk)?.inode.raw())).collect();
+        chunks.iter().take(inodes_max).filter_map(|chunk| Some(state.chunk(*chunk)?.inode.raw())).collect();
     let state = match conn {
         _ if !state.session_table().session_is_active(session) => "lapsed",
         Some(_) => "active",
@@ -81,7 +82,7 @@ fn status(
             .open_files(session)
             .into_iter()
             .flatten()
-            .take(listed)
+            .take(inodes_max)
             .map(InodeId::raw)
             .collect(),
         written_inodes: written.into_iter().collect(),

@@ -76,6 +76,7 @@ pub(crate) fn dispatch(
                 next: next.into(),
             })
         }
+        // The remaining request is `GetOriginalRequest`.
         _ => {
             let attr = state.namespace().attributes(inode(decode::<pb::GetOriginalRequest>(body)?.inode))?;
             let (mode, capabilities) =
@@ -126,18 +127,19 @@ pub(crate) fn create(
 ) -> Result<Action, CallError> {
     let name = FileName::parse(&request.name)
         .or_else(|_| rejected("a snapshot's name has 1 to 255 bytes, no slash, and is not . or ..".into()))?;
-    if request.backups_kept > 0 && (state.cells().is_read_only() || state.is_shared()) {
-        // The request is part of a backup, which needs no snapshot here: the primary's snapshot keeps the files of a
-        // mirror, and the other members keep those of a shared directory.
+    let is_backup = request.backups_kept > 0;
+    if is_backup && (state.cells().is_read_only() || state.is_shared()) {
+        // A backup needs no snapshot here: the primary's snapshot keeps the files of a mirror, and the other members
+        // keep those of a shared directory.
         return respond(&pb::CreateSnapshotReply { is_taken: true, ..Default::default() });
     }
-    let origin = if request.backups_kept > 0 { Origin::Backup(request.backups_kept) } else { Origin::Manual };
+    let origin = if is_backup { Origin::Backup(request.backups_kept) } else { Origin::Manual };
     let new =
         NewSnapshot { root, path: Bytes::copy_from_slice(&request.path), name, origin, token: request.token };
     if let Some(wait) = await_clients(cell, state, now, &new) {
         return Ok(wait);
     }
-    if request.backups_kept == 0 {
+    if !is_backup {
         require_visible(state, &new)?;
     }
     respond(&request_snapshot(cell, state, now, new, Mode::of(request.dry_run))?)
@@ -213,8 +215,8 @@ pub(super) fn request_snapshot(
     // After a restore of the metadata, repair searches the chunkservers for the current chunks. A snapshot taken
     // meanwhile would keep the chunks that the search is about to replace.
     let ledger = &cell.ledger;
-    let is_searching =
-        ledger.holds_deletions && !(ledger.has_reports && ledger.is_complete() && ledger.sought.is_empty());
+    let has_search_ended = || ledger.has_reports && ledger.is_complete() && ledger.sought.is_empty();
+    let is_searching = ledger.holds_deletions && !has_search_ended();
     let has_missing = || ledger.by_condition(Condition::Missing, None).next().is_some();
     if ledger.holds_deletions && !is_searching && ledger.availabilities.away() > 0 && has_missing() {
         return rejected(
@@ -237,16 +239,17 @@ fn hold(
 ) -> Result<Action, CallError> {
     let state = group.state();
     let new = temporary(inode(request.inode), request.token)?;
+    // A dry run sees no snapshot as taken, so it neither releases nor renews one.
     let taken = state
         .trees()
         .snapshot_named(new.root, &new.name)
         .filter(|(_, taken)| taken.wanted == new && !request.dry_run);
     if request.release {
         let reply = pb::CreateSnapshotReply::default();
-        return taken.map_or_else(
-            || respond(&reply),
-            |(number, _)| propose(state, TreeCommand::Remove(number), &reply),
-        );
+        return match taken {
+            Some((number, _)) => propose(state, TreeCommand::Remove(number), &reply),
+            None => respond(&reply),
+        };
     }
     if let Some(wait) = await_clients(cell, state, now, &new) {
         return Ok(wait);
@@ -300,6 +303,7 @@ fn list(state: &MetaState, request: pb::ListSnapshotsRequest) -> Result<Action, 
     respond(&pb::ListSnapshotsReply { snapshots: wanted.take(PAGE).map(status).collect() })
 }
 
+/// Sets a directory's schedule, or removes it if the request has none.
 fn set_schedule(
     state: &MetaState,
     now: TimeNs,
@@ -320,8 +324,8 @@ fn set_schedule(
     {
         require_snapshots(state)?;
         let counts = [keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly];
-        if every_s == 0 || !(1..PER_DIRECTORY_MAX).contains(&counts.iter().map(|count| *count as usize).sum())
-        {
+        let kept: usize = counts.iter().map(|count| *count as usize).sum();
+        if every_s == 0 || !(1..PER_DIRECTORY_MAX).contains(&kept) {
             return rejected(format!(
                 "a schedule needs an interval of at least 1 s, and keeps 1 to {} snapshots",
                 PER_DIRECTORY_MAX - 1

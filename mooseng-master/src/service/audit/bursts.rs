@@ -34,9 +34,9 @@ impl Bursts {
         let (senders_max, mut recorded_max) = if is_admin { ADMINS } else { CLIENTS };
         let mut key = (is_admin, kind, actor.to_owned());
         // Senders beyond the limit share one window, in which requests are only counted.
-        if !self.0.contains_key(&key) && self.0.keys().filter(|key| key.0 == is_admin).count() >= senders_max
-        {
-            key.2 = format!("{role} (several)");
+        let senders = || self.0.keys().filter(|(of_admin, ..)| *of_admin == is_admin).count();
+        if !self.0.contains_key(&key) && senders() >= senders_max {
+            key = (is_admin, kind, format!("{role} (several)"));
             recorded_max = 0;
         }
         let window = self.0.entry(key).or_insert(Window { began: now, recorded: 0, counted: 0 });

@@ -1,4 +1,6 @@
 //! Registers chunkservers, and refuses clones.
+//!
+//! A clone is a second process that claims the identity of a running server, for example from a copied disk image.
 
 use std::time::Duration;
 
@@ -44,6 +46,7 @@ pub(in crate::service) fn register(
             None => rejected(refusal),
         };
     }
+    // A known server whose row is still correct needs no log entry, so any master can answer it.
     if let Some(row) = &known
         && row.name == request.name
         && row.address == request.address

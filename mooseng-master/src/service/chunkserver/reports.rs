@@ -38,7 +38,7 @@ impl FailedFetch {
 pub(crate) struct ReportScope {
     /// Whether it covers all copies on the server.
     pub(in crate::service) is_complete: bool,
-    /// The chunks that it covers, each with the cell that is responsible for it.
+    /// The chunks that it names, each with the cell that is responsible for it; empty for any part of a full report.
     pub(in crate::service) chunks: Vec<(CellId, ChunkId)>,
     pub(in crate::service) failed: Vec<FailedFetch>,
     /// The bytes that imports have received from other cells.
@@ -127,21 +127,26 @@ pub(in crate::service) fn record_in_registry(
     Ok(scope)
 }
 
-/// Records the lengths in a chunkserver's report, and the copies that it lacks.
+/// Records what a chunkserver's report says about open tails, the chunks whose length only their copies know: the
+/// lengths that the server has measured, and the copies that it lacks.
 pub(in crate::service) fn record_tail_lengths(
     cells: &mut Cells,
     groups: &Groups,
     report: &schema::ChunkReportRequest,
 ) {
     for chunk in report.lost.iter().map(|chunk| ChunkId::from_raw(*chunk)) {
-        if let Some((cell, group)) = cells.led_mut(chunk.cell()).zip(groups.get(chunk.cell())) {
+        if let Some(cell) = cells.led_mut(chunk.cell())
+            && let Some(group) = groups.get(chunk.cell())
+        {
             cell.leases.tails.denied(group.state(), chunk, ServerId::from_raw(report.server));
         }
     }
     for tail in &report.tails {
         let chunk = ChunkId::from_raw(tail.chunk);
         let row = groups.get(chunk.cell()).and_then(|group| group.state().chunk(chunk));
-        if let Some((cell, row)) = cells.led_mut(chunk.cell()).zip(row) {
+        if let Some(cell) = cells.led_mut(chunk.cell())
+            && let Some(row) = row
+        {
             let copy = (ChunkVersion::from_raw(tail.version), tail.length, tail.in_doubt);
             cell.leases.tails.measured(&row, tail.opened, ServerId::from_raw(report.server), copy);
         }

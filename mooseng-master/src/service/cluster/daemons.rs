@@ -73,7 +73,8 @@ impl Cluster {
             }
             Some(Role::Client | Role::Admin) | None => None,
         };
-        let Some((key, info)) = key.and_then(|key| Some((key, self.describe(key, conn)?))) else { return };
+        let Some(key) = key else { return };
+        let Some(info) = self.describe(key, conn) else { return };
         if self.daemons.departed.len() >= DEPARTED_MAX {
             self.daemons.departed.pop_first();
         }

@@ -42,6 +42,7 @@ pub(super) fn list_cells(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Act
     let mut map: pb::CellMap = ask(call, body)?;
     let state = call.groups.root().state();
     let export = state.access().export_by_id(call.confined.confinement.export).ok_or(FsError::NotFound)?;
+    // In a cell that the export does not reach, its root is `nowhere`, an inode that does not exist.
     let is_reached = |cell: u32| {
         let cell = u16::try_from(cell).map(CellId::from_raw);
         cell.is_ok_and(|cell| Confinement::of(export, cell, state).root != nowhere(cell))
@@ -248,6 +249,7 @@ impl Screened for schema::TreeJobRequest {
         }
         let Confinement { squash, anon_uid, anon_gid, .. } = *screen.view.confinement();
         if squash != Squash::None {
+            // If all users are squashed, the default user takes their place: its ids are 0, and so become anonymous.
             let user = match self.user.take() {
                 Some(user) if squash == Squash::Root => user,
                 _ => schema::TreeJobUser::default(),

@@ -1,7 +1,7 @@
 //! Limits the reply to a confined session's change.
 //!
 //! A reply is built from the request's context and the state's response. The two need not match: a client can repeat a
-//! number with another request, and an object can leave the export in between.
+//! sequence number with another request, and an object can leave the export in between. So both are checked here.
 
 use mooseng_meta::confinement::nowhere;
 use mooseng_meta::{MetaState, Reply, View};
@@ -19,11 +19,8 @@ pub(in crate::service) fn confine_reply(
     context: &mut Context,
     response: &mut Reply,
 ) {
-    let Some((session, confinement)) =
-        session.and_then(|session| Some((session, state.session_table().confinement(session)?)))
-    else {
-        return;
-    };
+    let Some(session) = session else { return };
+    let Some(confinement) = state.session_table().confinement(session) else { return };
     restrict(state, &state.session_table().view(confinement, Some(session)), context, response);
     let last = if let Reply::Batch(responses) = &*response { responses.last() } else { Some(&*response) };
     if let Some(Reply::Refused(error)) = last
@@ -69,6 +66,7 @@ fn restrict(state: &MetaState, view: &View<'_>, context: &mut Context, response:
                 *response = Reply::Refused(if is_denial(error) { error } else { FsError::NotFound });
             }
         }
+        // `Done` is the response to a reservation that got no chunks.
         (_, response @ Reply::Chunks(_)) if view.check_writable().is_err() => *response = Reply::Done,
         _ => {}
     }

@@ -69,13 +69,17 @@ fn operation<R: Screened>(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Ou
         Ok(Action::Reply(body)) => {
             request.check(&screen)?;
             let mut reply = R::Reply::decode(Bytes::from(body)).map_err(|_| FsError::Io)?;
-            let first = request.filter(&mut reply, &screen);
-            Ok(first.map_or_else(|| Outcome::Done(Action::Reply(reply.encode_to_vec())), Outcome::Prepare))
+            Ok(match request.filter(&mut reply, &screen) {
+                Some(needed_first) => Outcome::Prepare(needed_first),
+                None => Outcome::Done(Action::Reply(reply.encode_to_vec())),
+            })
         }
-        // The handler's error could reveal what the permission protects, such as whether a name exists.
+        // The handler's error could reveal what the permission protects, such as whether a name exists. So a
+        // denial takes its place.
         Err(CallError::Refused(error)) => Err(request.check(&screen).err().unwrap_or(error).into()),
-        // A change that will be denied must not recall a writer's lease first. It cannot be judged before other clients'
-        // buffered changes have arrived, and a repeated one gets its stored reply.
+        // A change that will be denied must not recall a writer's lease first, so it is denied here, without a
+        // proposal. There are two exceptions: a repeated change gets its stored reply, and a change cannot be judged
+        // while other clients have buffered changes that concern it.
         Ok(Action::Propose { request: Some(id), ref command, .. })
             if matches!(**command, Command::Attr(_) | Command::Content(_))
                 && let Err(error) = screen.view.check_command(command)

@@ -57,7 +57,7 @@ pub(in crate::service) struct Observation<'a> {
     pub(in crate::service) own: MasterId,
     /// Whether it reads requests and accepts connections promptly. Otherwise a client's silence is no evidence.
     pub(in crate::service) is_listening: bool,
-    /// The commit index, if later entries wait.
+    /// The commit index, if the log has later entries that wait to be committed.
     pub(in crate::service) commit_pending: Option<u64>,
     pub(in crate::service) voters: &'a [Voter],
     pub(in crate::service) reports: &'a Reports,
@@ -77,8 +77,11 @@ pub(in crate::service) struct FitnessCheck {
     listening_since: Duration,
     /// The commit index that has not moved although entries wait, and since when.
     stall: Option<(u64, Duration)>,
+    /// When the present fault was first seen; `None` if there is none.
     faulty_since: Option<Duration>,
+    /// When a fault was last seen, or else when the reign began.
     calm_since: Duration,
+    /// How many times `HOLD_OFF` is doubled.
     doublings: u32,
     /// The clients that failed to reach this master while it led, and have not reached it since.
     pub(in crate::service) unreached: Unreached,
@@ -105,7 +108,8 @@ impl FitnessCheck {
 
     /// Returns the leader as of the last call of [`Self::follow`].
     pub(in crate::service) fn leader(&self) -> Option<MasterId> {
-        self.reign.1
+        let (_, leader) = self.reign;
+        leader
     }
 
     /// Forgets the evidence that is old, or about an earlier leader.
@@ -152,6 +156,7 @@ impl FitnessCheck {
         if now < since + HOLD_OFF * (1 << self.doublings) {
             return None;
         }
+        // If no other master would do better, this one keeps leading despite its fault.
         let decision = decision?;
         self.faulty_since = None;
         self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
@@ -168,6 +173,8 @@ impl FitnessCheck {
             let decision = if fit.is_empty() { None } else { Some(Decision::Resign) };
             return Some((Fault::LostEntries, decision));
         }
+        // A client is stranded at a voter if that keeps redirecting it, and it never arrives here. Only the voters
+        // whose stranded clients are a majority are kept.
         let mut stranded: BTreeMap<MasterId, _> =
             seen.voters.iter().map(|voter| (voter.id, self.stranded_at(voter.id, seen, now))).collect();
         stranded.retain(|voter, clients| self.are_majority(clients, *voter, seen, now));
@@ -197,7 +204,8 @@ impl FitnessCheck {
 
     /// Returns a voter's report, if it is about this leader.
     fn report_of<'a>(&self, voter: MasterId, seen: &Observation<'a>) -> Option<&'a CellFitness> {
-        seen.reports.of_cell(voter, self.cell).filter(|report| report.term == self.reign.0)
+        let (term, _) = self.reign;
+        seen.reports.of_cell(voter, self.cell).filter(|report| report.term == term)
     }
 
     /// Whether commits stall although followers that form a majority have idle logs. If their disks were slow, their
@@ -206,7 +214,8 @@ impl FitnessCheck {
         let is_idle =
             |voter: &&Voter| self.report_of(voter.id, seen).is_some_and(|report| report.awaits_entries);
         let idle = seen.voters.iter().filter(is_idle).count();
-        self.stall.is_some_and(|(_, since)| now >= since + STALL_MAX) && 2 * idle > seen.voters.len() + 1
+        let voters_with_leader = seen.voters.len() + 1;
+        self.stall.is_some_and(|(_, since)| now >= since + STALL_MAX) && 2 * idle > voters_with_leader
     }
 
     /// Returns the stranded clients of a voter: those that it keeps redirecting, but that do not arrive at this leader.

@@ -123,6 +123,7 @@ impl Reports {
                 master.chunkservers = report.chunkservers;
                 master.chunkservers_elsewhere = self.most_chunkservers();
             }
+            // All fields are still zero or false if the master has no fault.
             if master != UnfitMaster::default() {
                 unfit.push(UnfitMaster {
                     name: member.name.clone(),
@@ -135,6 +136,7 @@ impl Reports {
     }
 }
 
+/// Whether a master is reached by fewer than half as many chunkservers as the best connected one, which has `most`.
 fn is_outnumbered(report: &FitnessReport, most: u32) -> bool {
     most > report.chunkservers.saturating_mul(2)
 }

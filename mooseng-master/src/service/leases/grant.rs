@@ -12,7 +12,8 @@ use crate::registry::{KnownServer, Registry};
 use crate::service::pending::PendingProposals;
 use crate::service::space::place_idle;
 
-/// Free space that a chunkserver needs beyond all reservations. Other writes use it up during the seconds that a reservation still lasts.
+/// Free space that a chunkserver needs beyond all reservations. Other writes use it up during the seconds that a
+/// reservation still lasts.
 const HEADROOM_BYTES: u64 = 1 << 30;
 
 /// Larger servers keep a fiftieth of their size as headroom, up to this.
@@ -48,12 +49,15 @@ impl Delegator<'_> {
         let is_parent_free = !self.pending.is_changed_by_other(creation.parent, creation.session)
             && !is_withheld(state, creation.parent);
         let leases = &mut *self.leases;
-        if !leases.grant(creation.session, attr.inode, now) {
+        let has_read_lease = leases.grant(creation.session, attr.inode, now);
+        if !has_read_lease {
             return CreatorRights::default();
         }
         let level = state.format_version();
         let entries = Rights::BUFFER_ENTRIES
             .when(creation.wants_entries && has_space && level >= FormatVersion::DELEGATED_OPS);
+        // A late creation is one that the session has already made locally and relies on, so it may buffer the data
+        // even without space.
         let data = Rights::BUFFER_DATA.when(
             creation.wants_content && (has_space || creation.is_late) && level >= FormatVersion::DELEGATIONS,
         );
@@ -79,6 +83,7 @@ impl Delegator<'_> {
         }
 
         let right = Rights::BUFFER_ENTRIES;
+        // The first three conditions are checks. The last one grants the delegation.
         names.directories.iter().all(|directory| {
             !self.pending.is_changed_by_other(*directory, session)
                 && !is_withheld(state, *directory)
@@ -96,6 +101,7 @@ impl Delegator<'_> {
             let headroom = (server.total_bytes() / 50).clamp(HEADROOM_BYTES, HEADROOM_MAX_BYTES);
             server.is_up(now) && server.mode == ServerMode::Normal && server.free_bytes() >= needed + headroom
         };
+        // A recent check spares the search for a server, unless the server that it found no longer fits.
         match recent {
             Some(SpaceCheck::Full) => return false,
             Some(SpaceCheck::FoundOn(id)) if self.registry.get(id).is_some_and(fits) => return true,
@@ -118,15 +124,17 @@ impl Delegator<'_> {
     ) -> bool {
         let Ok(class) = state.goals().class_of(object) else { return false };
         let has_space = self.has_space(state, class, now);
-        // Clients of earlier releases do not support reservations, and treat every delegation as one.
-        let all_know = state.format_version() >= FormatVersion::RECLAIM;
+        // Clients of earlier releases do not support reservations, and treat every delegation as one. So while such
+        // clients may exist, a delegation needs ample space.
+        let all_have_reservations = state.format_version() >= FormatVersion::RECLAIM;
         self.reservations.may_delegate(session, class, has_space, now)
-            && (all_know || self.registry.has_ample_space(now))
+            && (all_have_reservations || self.registry.has_ample_space(now))
     }
 
     /// Renews the session's reservation if there is space. Returns its size in bytes, or 0 if there is none.
     pub(crate) fn reserve(&mut self, state: &MetaState, session: SessionId, now: Duration) -> u64 {
         let mut classes = self.reservations.classes(session, now);
+        // A session that has no class yet reserves in the default class (0).
         if classes.is_empty() {
             classes.push(ClassId::from_raw(0));
         }

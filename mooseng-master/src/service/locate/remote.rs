@@ -11,7 +11,8 @@ use crate::repair::Readability;
 use crate::service::reply_parts::addresses;
 
 impl Locator<'_> {
-    /// Describes the content at a position, unless its own copies may have bytes that no other cell has.
+    /// Describes the content at a position, so that another cell can be asked for it. A leased chunk may have bytes
+    /// that no other cell has, so it gives `None` unless its copies need replacement anyway.
     pub(in crate::service) fn replaceable(&self, at: Position) -> Option<WantedExtent> {
         let (chunk, row) = self.state.imports().placed_chunk(at)?;
         let readability =

@@ -66,8 +66,8 @@ pub(crate) fn list(
     let names: BTreeMap<_, _> =
         state.session_table().sessions().into_iter().map(|row| (row.session, row.name)).collect();
     // An `inode` other than 0 selects one file, so the listing starts just before it and ends after it.
-    let files =
-        state.session_table().locks().files_after(inode(request.after.max(request.inode.saturating_sub(1))));
+    let after = inode(request.after.max(request.inode.saturating_sub(1)));
+    let files = state.session_table().locks().files_after(after);
     for (inode, file) in files.take_while(|(inode, _)| request.inode == 0 || inode.raw() == request.inode) {
         if reply.locks.len() >= LIST_MAX {
             reply.end = false;
@@ -78,6 +78,7 @@ pub(crate) fn list(
             entries.filter(|(id, ..)| request.session == 0 || id.raw() == request.session)
         {
             let lapsed = !state.session_table().session_is_active(session);
+            // An entry without a lock stands for a client that has yet to report. It is asked if it can answer.
             if lock.is_none() && !lapsed && locks.sessions.conn(session).is_some() {
                 asked.insert(session);
                 reply.unreported += 1;

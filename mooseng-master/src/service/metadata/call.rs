@@ -46,10 +46,10 @@ impl<'a> Call<'a> {
     pub(in crate::service) fn access<'b>(&'b mut self, state: &'b MetaState, session: u64) -> Access<'b> {
         let cell = state.cell();
         let session = decoding::session(session);
-        let may = state.format_version() >= FormatVersion::LEASES
+        let may_lease = state.format_version() >= FormatVersion::LEASES
             && session.cell() == cell
             && self.may_use(session).is_ok();
-        Access::new(&mut self.cells.state(cell).leases, state, may.then_some(session), self.now)
+        Access::new(&mut self.cells.state(cell).leases, state, may_lease.then_some(session), self.now)
     }
 
     /// Whether a session must get an object's true length. Only the chunkservers know the length of a file with an open
@@ -60,6 +60,7 @@ impl<'a> Call<'a> {
             return true;
         };
         let session = decoding::session(session);
+        // An opener is a session that is still waiting to open the file, so no program of it has the file yet.
         !cell.leases.tails.is_stalled(object)
             || (session.raw() != 0
                 && cell.sessions.may_have_open(session, object)

@@ -58,7 +58,9 @@ impl Change for pb::ReserveChunksRequest {
             cluster: call.cluster,
             availabilities: &call.cells.state(group.cell()).ledger.availabilities,
         };
-        let servers = (self.count > 0).then(|| place(&space, group.state(), now.mono, class, conn, &failed));
+        // A count of 0 only gives reservations back.
+        let servers =
+            if self.count > 0 { place(&space, group.state(), now.mono, class, conn, &failed) } else { None };
         let returned = |range: &pb::ReturnedChunks| ReturnedChunks {
             first: ChunkId::from_raw(range.first),
             used: range.used,
@@ -68,7 +70,7 @@ impl Change for pb::ReserveChunksRequest {
             returned: self.returned.iter().map(returned).collect(),
             class,
             count: self.count,
-            servers: servers.flatten().unwrap_or_default(),
+            servers: servers.unwrap_or_default(),
         };
         Ok(ChangeRequest::new(self.meta, command, Context::ReservedChunks(session, self.count)))
     }

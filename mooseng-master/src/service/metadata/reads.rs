@@ -48,14 +48,15 @@ impl Operation for pb::LookupRequest {
         };
         let needs_length = call.needs_length(self.session, attr.inode);
         let mut access = call.access(state, self.session);
+        // A session that makes do with the committed length does not access the object: it gets no lease, and waits for
+        // nothing.
         let leased = needs_length && access.object(&attr);
         if access.must_wait() {
             return Ok(access.wait());
         }
         let attr = pb::Attr::from(attr);
-        let content = (self.content && leased)
-            .then(|| call.locator(state, self.session).content(conn, &attr))
-            .flatten();
+        let content =
+            if self.content && leased { call.locator(state, self.session).content(conn, &attr) } else { None };
         respond(&pb::AttrReply { attr: Some(attr), leased, parent_leased, content, ..Default::default() })
     }
 }
@@ -75,7 +76,9 @@ impl Screened for pb::LookupRequest {
     }
 
     fn filter(&self, reply: &mut pb::AttrReply, screen: &Screen<'_>) -> Option<ConfineCommand> {
-        reply.content.take_if(|content| !screen.may_read(content));
+        if reply.content.as_ref().is_some_and(|content| !screen.may_read(content)) {
+            reply.content = None;
+        }
         screen.record(self.parent, reply.attr.iter().map(|attr| (attr.inode, &self.name)))
     }
 }
@@ -88,6 +91,8 @@ impl Operation for pb::GetAttrRequest {
         let attr = state.namespace().attributes(inode(self.inode))?;
         let now = call.now;
         let by = session(self.session);
+        // A delegation that was asked for is withheld while another session's change of the object is pending. Unless
+        // the object is a file, it also needs a session that may buffer new files there.
         let delegate = self.delegate
             && !call.pending.is_changed_by_other(attr.inode, by)
             && (attr.kind == FileKind::File
@@ -295,6 +300,8 @@ impl Operation for schema::OpenRequest {
         let attr = state.namespace().attributes(target)?;
         let cell = call.cells.state(state.cell());
         let tail = state.session_table().tails().get(&target).and_then(|tail| state.chunk(tail.chunk));
+        // A report says that a program has the file open already. Any other first open of a file with an open tail that
+        // the session does not hold must wait until the length is recovered, and the session is noted as an opener.
         if self.is_report {
             cell.leases.tails.forget_opener(target, id);
         } else if tail.is_some_and(|row| row.lease != Some(id)) && !cell.sessions.may_have_open(id, target) {
@@ -396,6 +403,8 @@ impl Operation for pb::LocateFilesRequest {
         let state = call.state_in(by.cell())?;
         call.may_use(by)?;
         let leases = &call.cells.state(state.cell()).leases;
+        // A file is left out if another session may have buffered changes of it, or if it has an open tail, whose
+        // length the leader does not know.
         let settled = self.inodes.into_iter().map(inode).filter(|file| {
             !leases.may_be_buffered(*file, by, now) && !state.session_table().tails().contains_key(file)
         });
@@ -420,7 +429,8 @@ impl Screened for pb::LocateFilesRequest {
     }
 }
 
-/// Returns the reply to an access to a file's content.
+/// Returns the reply to an access to a file's content, or the action that waits if other sessions must first write back
+/// their changes.
 pub(super) fn reply_with_content(
     mut access: Access<'_>,
     state: &MetaState,

@@ -104,7 +104,8 @@ impl Placer<'_> {
         let from = lease.complete_from()?;
         let has_failed = |server: &ServerId| lease.request.failed_servers.contains(&server.raw());
         let up = self.cluster.registry.up_with(lease.chunk, !lease.row.is_uncommitted(), listed, now);
-        if lease.is_empty() || !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
+        let has_no_working_server = listed.iter().any(has_failed) && up.iter().all(has_failed);
+        if lease.is_empty() || !has_no_working_server {
             return None;
         }
         let server = self.cluster.registry.unlisted_copy(lease.chunk, lease.row, from, now)?;
@@ -127,7 +128,8 @@ impl Placer<'_> {
         if now.mono >= wait.since + MOVE_MAX {
             return Err(FsError::NoSpace);
         }
-        // The fetched copy may have taken most of its server's room.
+        // A server stays if it is up and has room. The one that has fetched the replica stays in any case, because that
+        // copy may have taken most of its room.
         let fetcher = wait.fetch.map(|(server, _)| server).filter(|server| !lease.is_full(*server));
         let mut staying =
             self.cluster.registry.up_with(lease.chunk, !lease.row.is_uncommitted(), &listed, now.mono);
@@ -135,20 +137,22 @@ impl Placer<'_> {
         let (targets, needed) = self.targets(lease, full, &staying, now);
         let (full_server, replica) = full;
         let is_copy = replica.is_full_copy();
-        let fits = if is_copy { staying.len() + targets.len() >= needed } else { !targets.is_empty() };
+        let has_enough_servers = if is_copy { staying.len() + targets.len() >= needed } else { !targets.is_empty() };
         let keeps_regions =
             |rule| self.cluster.registry.span(rule, &staying) >= self.cluster.registry.span(rule, &listed);
         let may_drop =
             is_copy && !staying.is_empty() && state.regions().protection().is_none_or(keeps_regions);
-        if (may_drop && fits) || (lease.is_empty() && !targets.is_empty()) {
+        // The full servers leave if the other copies suffice, or if the chunk is empty and can start anew elsewhere.
+        if (may_drop && has_enough_servers) || (lease.is_empty() && !targets.is_empty()) {
             return Ok(ChainChange::DropFull);
         }
         let running = fetcher.filter(|server| !listed.contains(server));
-        let target = if fits { targets.first().copied() } else { None };
+        let target = if has_enough_servers { targets.first().copied() } else { None };
         if let Some(change) = self.move_replica(lease, full, running, target, now)? {
             return Ok(change);
         }
         let has_other_disk = self.cluster.registry.get(full_server).is_some_and(KnownServer::can_relocate);
+        // From here on, `AsRequested` keeps the chain, so that the writer tries its servers again.
         if lease.is_empty() && has_other_disk && now.mono < wait.since + MEASURING_LAG {
             return Ok(ChainChange::AsRequested);
         }
@@ -224,7 +228,7 @@ impl Placer<'_> {
     ) -> Result<Option<ChainChange>, FsError> {
         let at = (lease.row.inode, lease.row.index);
         let wait = *self.space_wait(lease.state, at, now.mono);
-        let Some(from) = lease.complete_from() else {
+        let Some(complete_from) = lease.complete_from() else {
             return Ok(None);
         };
         let Some(source) = self.cluster.registry.get(full) else {
@@ -234,10 +238,12 @@ impl Placer<'_> {
         if lease.is_empty() && self.cluster.registry.copy(full, replica).is_none() {
             return Ok(None);
         }
+        // A fetched replica may join if it has all the data, and its version is below the one under which the writer
+        // writes.
         let is_ready = |server: &ServerId| {
             let known = self.cluster.registry.get(*server).filter(|known| known.is_up(now.mono));
             let copy = known.and_then(|_| self.cluster.registry.copy(*server, replica));
-            copy.is_some_and(|copy| !copy.in_doubt && (from..lease.row.granted).contains(&copy.version))
+            copy.is_some_and(|copy| !copy.in_doubt && (complete_from..lease.row.granted).contains(&copy.version))
         };
         if let Some(server) = running.filter(is_ready) {
             return Ok(Some(ChainChange::Join(server, replica)));
@@ -264,7 +270,7 @@ impl Placer<'_> {
             .cluster
             .registry
             .copy(full, replica)
-            .filter(|copy| copy.version >= from)
+            .filter(|copy| copy.version >= complete_from)
             .ok_or(FsError::LeaseHeld)?;
         if copy.in_doubt {
             return Ok(None);

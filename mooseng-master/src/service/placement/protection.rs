@@ -1,4 +1,7 @@
 //! Applies the rule of regions to write grants: which servers a chain may lose, and when its writer must wait.
+//!
+//! The rule is that, while the regions are protected, no chunk depends on one of them (docs/design/regions.md). The
+//! error `LeaseHeld` makes the writer wait and repeat its request.
 
 use std::time::Duration;
 
@@ -37,22 +40,22 @@ impl Placer<'_> {
         let Some((chunk, row)) = chain.existing else { return self.protect_new(state, rule, now, &chain) };
         let Ok(current) = row.layout.copies() else { return Ok(()) };
         let registry = &self.cluster.registry;
-        let writer = self.cluster.location_of(chain.conn).map_or("", |place| place.region);
+        let writer_region = self.cluster.location_of(chain.conn).map_or("", |place| place.region);
         if let Some(lost) = rule.state.degraded() {
             // The servers of the lost region are excluded in advance, which spares the writer a timeout for each chunk.
             // A writer in that region may still reach them, so it keeps those that are up.
             let is_lost = |server: &&ServerId| {
                 let is_up = registry.get(**server).is_some_and(|known| known.is_up(now));
-                registry.region_of(**server) == lost && (writer != lost || !is_up)
+                registry.region_of(**server) == lost && (writer_region != lost || !is_up)
             };
             let outside = || current.iter().filter(|server| registry.region_of(**server) != lost);
             if outside().any(|server| !chain.failed.contains(server)) {
                 let more: Vec<&ServerId> =
                     current.iter().filter(is_lost).filter(|server| !chain.failed.contains(server)).collect();
                 chain.failed.extend(more);
-            } else if writer == lost
+            } else if writer_region == lost
                 && let Some(server) = outside().next()
-                && self.fault(chunk, row, writer, *server, now).is_between_regions()
+                && self.fault(chunk, row, writer_region, *server, now).is_between_regions()
             {
                 // The writer is in the lost region and reaches no server outside it. The state keeps the chain as it
                 // is, but the failure is recorded for the failover, which may then give up the other region instead.
@@ -74,7 +77,7 @@ impl Placer<'_> {
             return Ok(());
         }
         let can_replace = row.is_uncommitted() && registry.span(rule, chain.candidates) == 2;
-        let faults = dropped.iter().map(|server| (self.fault(chunk, row, writer, *server, now), *server));
+        let faults = dropped.iter().map(|server| (self.fault(chunk, row, writer_region, *server, now), *server));
         // The fault that comes last in the order of `Fault` decides.
         let Some((fault, server)) = faults.max() else { return Ok(()) };
         let region = registry.region_of(server).to_owned();
@@ -85,6 +88,7 @@ impl Placer<'_> {
         }
         match self.advise(rule, now, blocked) {
             Advice::Wait => return Err(FsError::LeaseHeld.into()),
+            // The writer tries the same chain again, under a new version.
             Advice::Retry if !can_replace => {
                 chain.failed.clear();
                 *chain.renew = true;
@@ -122,12 +126,15 @@ impl Placer<'_> {
                 registry.in_region(name).filter(|known| known.mode == ServerMode::Normal).peekable();
             normal.peek().is_some() && normal.all(|known| known.is_up(now) && known.space_for_copies() == 0)
         };
-        if missing.clone().next().is_some() && missing.clone().all(|region| is_full(region.name)) {
+        let are_missing_full =
+            missing.clone().next().is_some() && missing.clone().all(|region| is_full(region.name));
+        if are_missing_full {
             let must_wait =
                 self.awaits_space(state, chain.at, now) || self.claims_trash(state, chain.at, &[], now);
             return Err(if must_wait { FsError::LeaseHeld } else { FsError::NoSpace }.into());
         }
-        // A silent region is noticed anyway. One that is up may be in maintenance.
+        // The failover notices a silent region by itself. A region that is up and offers no server, as in maintenance,
+        // must be reported to it.
         if let Some(region) = missing.find(|region| region.is_up && !is_full(region.name)) {
             let committed = ChunkVersion::from_raw(0);
             let blocked = Blocked { chunk: chain.at, committed, region: region.name, fault: Fault::Link };
@@ -141,11 +148,12 @@ impl Placer<'_> {
     }
 
     /// Returns why a chain cannot use a server.
-    fn fault(&self, chunk: ChunkId, row: &ChunkRow, writer: &str, server: ServerId, now: Duration) -> Fault {
+    fn fault(&self, chunk: ChunkId, row: &ChunkRow, writer_region: &str, server: ServerId, now: Duration) -> Fault {
         let Some(known) = self.cluster.registry.get(server) else { return Fault::Server };
         let region = known.place.region.as_str();
         if !known.is_up(now) {
             let is_lost = self.ledger.failover.is_lost(known.heard, now);
+            // The fault is the server's own only if it is lost while others in its region are up.
             let is_alone = is_lost && self.cluster.registry.in_region(region).any(|other| other.is_up(now));
             return if is_alone { Fault::Server } else { Fault::Absent };
         }
@@ -157,16 +165,16 @@ impl Placer<'_> {
                     && (!row.is_uncommitted() || known.disks.iter().any(|disk| disk.failed))
             }
         };
-        let mut chain = row
+        let mut chain_regions = row
             .layout
             .replicas(chunk)
             .map(|(other, _)| self.cluster.registry.region_of(other))
-            .chain([writer]);
+            .chain([writer_region]);
         if has_failed {
             Fault::Server
-        } else if region == writer {
+        } else if region == writer_region {
             Fault::Local
-        } else if chain.any(|other| self.cluster.registry.links.is_down(other, region)) {
+        } else if chain_regions.any(|other| self.cluster.registry.links.is_down(other, region)) {
             Fault::Cut
         } else {
             Fault::Link

@@ -47,6 +47,7 @@ pub(crate) fn check_grant(
         if state.timelines().was_restored() { state.imports().placed_chunk((inode, index)) } else { None };
     let Some((top, top_row)) = placed.filter(|(_, row)| row.lease.is_none()) else { return Ok(()) };
     let registry = &cluster.registry;
+    // Deletions are held until an operator confirms the restore.
     let is_unconfirmed = state.timelines().timeline().holds_deletions;
     let inspector = Inspector::new(state, registry, ledger, now.wall, now.mono);
     let will_report = |(id, _)| {
@@ -54,8 +55,10 @@ pub(crate) fn check_grant(
             !server.has_reported(state.cell()) && (server.is_up(now.mono) || cluster.is_young(now.mono))
         })
     };
-    // Repair may still change the row of a chunk, or a server has yet to report it. A chunk is displaced if the servers
-    // in its row have not reported enough replicas for a read.
+    // A chunk is displaced if the servers in its row have not reported enough replicas for a read. It is undecided if:
+    // - repair has a search for it, and the restore is unconfirmed or the chunk is displaced;
+    // - the restore is unconfirmed, and one of its servers has yet to report; or
+    // - it is displaced, and the ledger still lists it as sought.
     let is_undecided = |(chunk, row): (ChunkId, ChunkRow)| {
         (is_unconfirmed || inspector.is_displaced(chunk, &row)) && inspector.search(chunk, &row).is_some()
             || is_unconfirmed && row.layout.replicas(chunk).any(will_report)
@@ -64,13 +67,16 @@ pub(crate) fn check_grant(
     if restored_chunks(state, top, &top_row).any(is_undecided) {
         return Err(FsError::LeaseHeld);
     }
-    // Damaged copies may yet be salvaged, as in any cluster.
+    // Before the confirmation, every displaced chunk counts as missing. Afterwards the ledger must agree, and the chunk
+    // must have no damaged copies, because those may yet be salvaged, as in any cluster.
     let is_missing = |(chunk, row): &(ChunkId, ChunkRow)| {
         (is_unconfirmed || ledger.is_missing(*chunk) && registry.damaged(*chunk).next().is_none())
             && inspector.is_displaced(*chunk, row)
     };
     let Some((chunk, row)) = restored_chunks(state, top, &top_row).find(is_missing) else { return Ok(()) };
     let is_absent = |(server, _)| ledger.availabilities.of(server) != Availability::Serving;
+    // The writer waits while reports are incomplete, or while a server that may have the chunk is away: any server
+    // before the confirmation, and afterwards one of its own.
     let may_appear = !(ledger.has_reports && ledger.is_counted())
         || is_unconfirmed && ledger.availabilities.away() > 0
         || row.layout.replicas(chunk).any(is_absent);

@@ -1,4 +1,6 @@
 //! Takes back from the chunkservers the security policy that a restore has lost.
+//!
+//! A chunkserver keeps the policy as a *record*, which the masters have sealed, and offers that to restored masters.
 
 use std::time::Duration;
 
@@ -30,6 +32,8 @@ pub(crate) fn record(cluster: &Cluster, root: &MetaState, now: TimeNs) -> Option
         .ok()
 }
 
+/// Whether the restore may have lost the policy of this version, and the record with this digest has not been dismissed
+/// as useless. An empty digest means that the server has no record.
 fn is_wanted(cluster: &Cluster, root: &MetaState, version: Option<pb::PolicyVersion>, digest: &[u8]) -> bool {
     version.is_some_and(|version| root.may_lack_policy(version.epoch, version.number))
         && !digest.is_empty()
@@ -80,6 +84,8 @@ pub(crate) fn offered(
     let credentials = &mut cluster.registry.credentials;
     let lost = match opened {
         Ok(lost) if state.lacks_policy(&lost) => lost,
+        // The record is invalid, or the state has its policy already. Its digest is remembered, so that it is not
+        // wanted again. Only an invalid record is an error.
         useless => {
             if credentials.dismissed.len() == DISMISSED_MAX {
                 credentials.dismissed.pop_front();
@@ -90,12 +96,13 @@ pub(crate) fn offered(
                 );
             }
             credentials.dismissed.push_back(tls::fingerprint(&request.record));
-            return useless
-                .map(drop)
-                .map_err(|message| CallError::Denied { reason: "record".into(), message });
+            return match useless {
+                Ok(_) => Ok(()),
+                Err(message) => Err(CallError::Denied { reason: "record".into(), message }),
+            };
         }
     };
-    // All chunkservers offer the same policy, and go on until it is applied.
+    // All chunkservers offer the same policy, and go on until it is applied, so the proposals are spaced out.
     if root.must_serve_reads(now.mono).is_ok() && now.mono >= credentials.next_reinstatement {
         credentials.next_reinstatement = now.mono + PROPOSE_EVERY;
         let event =

@@ -22,7 +22,8 @@ struct Point {
 }
 
 impl Point {
-    /// Snapshot numbers decide if they are comparable, because an idle mirror's logged point ages without a change.
+    /// Points from the same source are compared by snapshot number, and only others by age. Age can mislead, because an
+    /// idle mirror's logged point grows older although it misses nothing.
     fn is_later_than(self, other: Self) -> bool {
         if self.source == other.source { self.snapshot > other.snapshot } else { self.age_ms < other.age_ms }
     }
@@ -34,6 +35,8 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
     let reports = groups.reports();
     let map = groups.root().state().cell_map();
     let point = describe_point(&state.imports().sources(), now, reply);
+    // There is no cut, and no note about skipped files. A former primary that awaits its first round then has the state
+    // of its handover.
     if reply.notes.is_empty() && point.is_none() {
         if own.awaits_base(state.cell())
             && let Some(at) = state.cells().handed_over_at()
@@ -44,13 +47,14 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
             reply.notes.push("this former primary has no round from its successor: it has its own old files, and the changed ones are in lost+found".into());
         }
     }
-    let data = |cell: CellId| reports.completeness(cell, now.mono);
-    describe_data(data(state.cell()), reply);
+    let completeness = |cell: CellId| reports.completeness(cell, now.mono);
+    describe_data(completeness(state.cell()), reply);
+    // `describe_data` withdraws the recovery point of a mirror that lacks data.
     let point = if reply.recovery_point_ns.is_some() { point } else { None };
     let primary = own.role.primary;
     let cells = map.junction_of(state.cell()).into_iter().flat_map(|junction| map.cells_of(junction.id));
     let others = cells
-        .filter(|cell| cell.id != state.cell() && cell.id != primary && !data(cell.id).is_lacking())
+        .filter(|cell| cell.id != state.cell() && cell.id != primary && !completeness(cell.id).is_lacking())
         .flat_map(|cell: &Cell| {
             let waited = reports.age(cell.id, now.mono).unwrap_or_default();
             let encoded = reports.fresh(cell.id, now.mono).into_iter().flat_map(|report| &report.sources);
@@ -86,7 +90,7 @@ fn age_ms(at: mooseng_types::TimeNs, now: Now) -> u64 {
 fn describe_point(sources: &[(CellId, Source)], now: Now, reply: &mut pb::PromoteReply) -> Option<Point> {
     let whole = sources.iter().filter(|(_, source)| !source.is_between_cuts());
     let latest =
-        whole.filter_map(|(cell, source)| Some((cell, source.published()?))).max_by_key(|entry| entry.1.time);
+        whole.filter_map(|(cell, source)| Some((cell, source.published()?))).max_by_key(|(_, cut)| cut.time);
     let Some((source, cut)) = latest else {
         if sources.iter().any(|(_, source)| source.is_between_cuts()) {
             reply.notes.push(SKIPPED.into());

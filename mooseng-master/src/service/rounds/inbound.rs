@@ -1,4 +1,8 @@
 //! The subscriber's side: logs the steps of a round, has its data fetched, and reports the progress.
+//!
+//! A round carries one snapshot, its *cut*, from a source cell to this one. Its records are first *staged* in the log,
+//! and its data is fetched. It is then *published*, and *installed* into the tree. It holds only the changes since its
+//! *base*, an earlier snapshot; a round without a base is *full*. Where a base is a plain number, 0 means none.
 
 mod problems;
 
@@ -207,6 +211,7 @@ impl SubscriberHandler<'_> {
         now: Now,
     ) {
         let imports = &mut *self.imports;
+        // The imports of a former source are cancelled at once, but its state stays until its proposals have ended.
         rounds.inbound.retain(|cell, inbound| {
             let is_source = rounds.peers.sources.iter().any(|source| source.cell == *cell);
             if !is_source {
@@ -218,7 +223,8 @@ impl SubscriberHandler<'_> {
         });
         if !rounds.is_retired {
             self.retire_sources(rounds, group, now);
-            // A mirror has one source at a time, whereas a member's rounds are independent.
+            // A mirror has one source at a time, so it pulls nothing until the former ones are retired. A member's
+            // rounds are independent.
             if !group.state().is_shared() {
                 return;
             }
@@ -239,6 +245,8 @@ impl SubscriberHandler<'_> {
             return;
         }
         let RoleState { role, stage, .. } = rounds.role;
+        // A round that is being installed is completed. Otherwise the source is forgotten, or only its round is
+        // discarded.
         let step = |cell, source: mooseng_meta::Source| match source.round.map(|round| round.phase) {
             Some(InboundPhase::Installing) => Some(InstallStep::Install),
             // During a promotion, a cell may be about to become a source.
@@ -371,6 +379,7 @@ impl SubscriberHandler<'_> {
                     ..Default::default()
                 };
             } else if ended.is_published && logged.omitted.any() {
+                // No problem text is set, so that the status describes the omitted files.
                 inbound.subscriber.give_up(ended.cut.snapshot, String::new());
             } else if ended.is_published {
                 // The same snapshot would fail in the same way.
@@ -423,6 +432,7 @@ fn source_status(
     let fresh = Inbound::new(0, now.mono);
     let inbound = cell.and_then(|(rounds, _)| rounds.inbound.get(&source.cell)).unwrap_or(&fresh);
     let import = cell.map(|(_, imports)| imports.status(source.cell)).unwrap_or_default();
+    // The second value tells whether the round's cut is installed already.
     let phase = match logged.round.as_ref().map(|round| (round.phase, Some(round.cut) == logged.installed)) {
         None if inbound.subscriber.is_asking() => pb::RoundPhase::Asking,
         None => pb::RoundPhase::Idle,
@@ -484,8 +494,9 @@ impl Progress {
 /// Returns how long the round from a source waits before it omits a file; `None` if either cell's format is too old.
 fn patience(state: &MetaState, source: CellId, reports: &CellReports) -> Option<Duration> {
     let oldest = reports.latest(source)?.level.min(state.format_version().raw().into());
-    let patience =
-        if state.imports().source(source)?.round?.omitted.any() { Duration::ZERO } else { OMIT_AFTER };
+    // Only the first omission is worth a wait, because after it the round is no cut any more.
+    let has_omitted = state.imports().source(source)?.round?.omitted.any();
+    let patience = if has_omitted { Duration::ZERO } else { OMIT_AFTER };
     (oldest >= u32::from(FormatVersion::RESILIENCE.raw())).then_some(patience)
 }
 

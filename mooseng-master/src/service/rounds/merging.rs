@@ -35,7 +35,9 @@ pub(super) struct Merging {
     /// The applied index at which a whole scan found none.
     clean_at: Option<u64>,
     collector: Collector,
+    /// When the next search for tombstones is due.
     collect_at: Duration,
+    /// Whether a proposal that removes tombstones is pending.
     pub(super) is_collecting: bool,
 }
 
@@ -120,9 +122,10 @@ impl MemberHandler<'_> {
         }
         let batch = &paths[..paths.len().min(MERGE_PATHS_MAX)];
         let command = MergeCommand::Materialize { paths: batch.to_vec() }.into();
-        if self.propose_merge(&mut merging.gate, Subject::Names, group, now, command, |state| {
+        let is_proposed = self.propose_merge(&mut merging.gate, Subject::Names, group, now, command, |state| {
             state.imports().materialize_touches(batch)
-        }) {
+        });
+        if is_proposed {
             paths.drain(..batch.len());
         }
     }
@@ -144,6 +147,7 @@ impl MemberHandler<'_> {
                 status.peers.into_iter().filter_map(|id| crate::wire::read_cell(id).ok()).collect()
             }),
         };
+        // The stable vector covers the changes that every member has. Without it, no tombstone is known to be needless.
         let Ok(stable) = stable_vector(group.cell(), &state.path_table().known_vector(), members, peer)
         else {
             return;

@@ -1,4 +1,7 @@
 //! The source's side: answers asks, exports pages, locates extents and releases snapshots.
+//!
+//! For each subscriber the source keeps a *base*, the snapshot that it has acknowledged, and an *open* snapshot, which
+//! is being shipped to it. As plain numbers, both are 0 if there is none.
 
 use std::time::Duration;
 
@@ -141,6 +144,7 @@ impl SourceHandler<'_> {
             return;
         }
         let state = group.state();
+        // Another peer could share the cut if it has no open snapshot, was heard recently, and lacks changes.
         let could_share = |(cell, outbound): &(&CellId, &Outbound)| {
             let (base, open) = snapshots_of(state, **cell);
             !asking.contains(cell)
@@ -155,6 +159,7 @@ impl SourceHandler<'_> {
         match rounds.gathering.poll(now.mono, group.rtt_max(), is_worthwhile) {
             Gather::Prompt => {
                 let next = state.cuts().snapshots().snapshots.keys().next_back().map_or(0, |id| id.raw()) + 1;
+                // `has_shipped` is called for its effect: it prompts the peer to ask for a round.
                 for cell in others {
                     has_shipped(self.messages, group, cell, next);
                 }
@@ -177,11 +182,8 @@ impl SourceHandler<'_> {
         let Some(outbound) = rounds.outbound.get_mut(&from) else {
             if let Body::Ask(ask) = body {
                 // A member that is joining, or has yet to admit the sender, merely has no round for it.
-                let held = group
-                    .state()
-                    .members()
-                    .filter(|members| !members.evicted.contains(&from))
-                    .map(|_| Held::default());
+                let may_admit = group.state().members().is_some_and(|members| !members.evicted.contains(&from));
+                let held = may_admit.then(Held::default);
                 let answer = Answer { to: messages::read_ask(ask, assumed_epoch).id, held };
                 send_round_message(self.messages, group, (from, epoch), messages::answer(answer));
             }
@@ -202,7 +204,8 @@ impl SourceHandler<'_> {
             _ if assumed_epoch != own_epoch => {}
             Body::Read(read) => outbound.publisher.read(messages::read_read(read)),
             Body::Locate(locate) if group.node().may_serve_reads(now) => {
-                if self.unpin(group, from, &locate) {
+                let has_proposed = self.unpin(group, from, &locate);
+                if has_proposed {
                     rounds.releases += 1;
                 }
                 self.locate_for(group, (from, epoch), locate, now);
@@ -253,7 +256,8 @@ impl SourceHandler<'_> {
             .subscribers
             .iter()
             .filter(|(_, subscriber)| subscriber.open == snapshot);
-        if locate.fetched.is_empty() || !users.map(|(cell, _)| *cell).eq([from]) || !may_log(group) {
+        let is_only_user = users.map(|(cell, _)| *cell).eq([from]);
+        if locate.fetched.is_empty() || !is_only_user || !may_log(group) {
             return false;
         }
         let fetched = locate.fetched.iter().take(EXTENTS_MAX);
@@ -269,8 +273,9 @@ impl SourceHandler<'_> {
 
     fn locate_for(&mut self, group: &Group, to: (CellId, u64), locate: schema::RoundLocate, now: Duration) {
         let schema::RoundLocate { snapshot, mut extents, .. } = locate;
-        // The request must concern the subscriber's open snapshot.
-        if extents.is_empty() || snapshots_of(group.state(), to.0).1 != snapshot {
+        let (subscriber, _) = to;
+        let (_, open) = snapshots_of(group.state(), subscriber);
+        if extents.is_empty() || open != snapshot {
             return;
         }
         extents.truncate(EXTENTS_MAX);

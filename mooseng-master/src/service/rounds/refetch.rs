@@ -78,13 +78,15 @@ impl Refetcher<'_> {
         let id = group.cell();
         let state = group.state();
         let Self { ledger, imports, parked, .. } = self;
-        // After a restore, an absent server may have newer bytes than any other cell.
+        // There is no search if nothing is missing, or no cell can be asked. Nor is there one while a restore is
+        // unconfirmed, because an absent server may then have newer bytes than any other cell.
         if ledger.count(Condition::Missing) == 0
             || ledger.holds_deletions
             || state.format_version() < FormatVersion::RESILIENCE
             || map.siblings(id).next().is_none()
         {
-            if rounds.search.take().is_some() {
+            if rounds.search.is_some() {
+                rounds.search = None;
                 imports.cancel(id);
             }
             return;
@@ -97,9 +99,9 @@ impl Refetcher<'_> {
         let importer = imports.of(id);
         importer.drop_unlocated();
         let has_room = importer.room() >= ROOM_MIN;
-        let batch =
+        let next_chunks =
             has_room.then(|| search.next_batch(now, |after| ledger.by_condition(Condition::Missing, after)));
-        let places = batch
+        let places = next_chunks
             .into_iter()
             .flatten()
             .filter_map(|chunk| Some(state.shared_chunks().position_of(chunk, &state.chunk(chunk)?)));
@@ -169,7 +171,7 @@ impl Refetcher<'_> {
             let chunks =
                 state.imports().replacements(&read_lost_extent(&lost, group.cell())?, &lost.file_version);
             let mut readable =
-                chunks.iter().filter(|chunk| self.readability(state, chunk.0, now) == Readability::Readable);
+                chunks.iter().filter(|(chunk, _)| self.readability(state, *chunk, now) == Readability::Readable);
             let source =
                 readable.find_map(|(chunk, row)| self.registry.extent_source(state, *chunk, row, now))?;
             lost.extent.as_mut()?.source = Some(messages::extent_source(source));

@@ -58,6 +58,9 @@ impl Token {
 }
 
 /// Answers an `AwaitRoundRequest` for the cell of `group`.
+///
+/// With `request.inbound` the caller waits for rounds from this cell's sources, and otherwise for rounds to its
+/// subscribers.
 pub(in crate::service) fn await_round(
     rounds: &mut Rounds,
     messages: &mut CellMessages,
@@ -90,7 +93,7 @@ pub(in crate::service) fn await_round(
     let mut cells = if request.inbound {
         peers.sources.iter().map(|source| source.cell).collect()
     } else if let Some(members) = group.state().members() {
-        // A member that has just become active may not be in the log yet.
+        // A member that has just become active may not be in this cell's log yet, so the cell map is used.
         let listed = groups
             .root()
             .state()
@@ -109,6 +112,7 @@ pub(in crate::service) fn await_round(
             "cell {other} is not a {relation} of this cell: see `mooseng mirror status`"
         ));
     }
+    // An empty list in the request selects all these cells.
     cells.retain(|cell| request.cells.is_empty() || request.cells.contains(&cell.raw().into()));
     let mut reply = pb::AwaitRoundReply { token: token.encode(), ..Default::default() };
     for cell in cells {

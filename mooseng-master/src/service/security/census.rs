@@ -68,7 +68,8 @@ impl<'a> Census<'a> {
             state.access().node_certificates().values().filter(is_candidate).collect();
         candidates.sort_by_key(|certificate| std::cmp::Reverse(certificate.issued));
         for certificate in candidates {
-            if unmatched.remove(&(certificate.name.as_str(), certificate.role as u8)) {
+            let is_newest = unmatched.remove(&(certificate.name.as_str(), certificate.role as u8));
+            if is_newest {
                 connected.insert(certificate.node);
             }
         }
@@ -97,11 +98,11 @@ impl<'a> Census<'a> {
             || (certificate.export != 0
                 && self.state.access().export_by_id(ExportId::from_raw(certificate.export)).is_none())
             || !self.authorities.contains(&certificate.authority);
-        let third = certificate.expires.raw().saturating_sub(certificate.issued.raw()) / 3;
+        let lifetime_third = certificate.expires.raw().saturating_sub(certificate.issued.raw()) / 3;
         match self.now.wall {
             _ if is_revoked => Validity::Revoked,
             now if now >= certificate.expires => Validity::Expired,
-            now if now >= TimeNs::from_raw(certificate.expires.raw().saturating_sub(third)) => {
+            now if now >= TimeNs::from_raw(certificate.expires.raw().saturating_sub(lifetime_third)) => {
                 Validity::Expiring
             }
             _ => Validity::Valid,

@@ -34,8 +34,8 @@ pub(super) fn check(
     }
 }
 
-/// Fails if there are any `nodes`.
-fn none(nodes: impl IntoIterator<Item = String>, problem: &str, remedy: &str) -> Result<(), String> {
+/// Fails if there are any `nodes`, with a message that lists them between the problem and the remedy.
+fn require_none(nodes: impl IntoIterator<Item = String>, problem: &str, remedy: &str) -> Result<(), String> {
     let mut nodes: Vec<String> = nodes.into_iter().collect();
     nodes.sort_unstable();
     nodes.dedup();
@@ -51,26 +51,26 @@ fn require_tls(census: &Census<'_>, absent: &[String]) -> Result<(), String> {
         );
     }
     let wait = "They switch within seconds of `mooseng tls set optional`: retry";
-    none(
+    require_none(
         absent.iter().cloned(),
         "these nodes are not connected and may lack certificates",
         "Start or remove them",
     )?;
-    none(census.plaintext_peers(), "these nodes still use plaintext", wait)?;
-    none(census.uncertified_servers(), "these nodes have no certificate", wait)
+    require_none(census.plaintext_peers(), "these nodes still use plaintext", wait)?;
+    require_none(census.uncertified_servers(), "these nodes have no certificate", wait)
 }
 
 fn switch_off(census: &Census<'_>) -> Result<(), String> {
     let exports = census.state.access().exports().map(|export| export.name.to_string());
-    none(exports, "these exports need TLS", "Remove them first")?;
+    require_none(exports, "these exports need TLS", "Remove them first")?;
     let security = census.state.access().security();
     let keys = security.revoked_keys.iter().map(|key| key.name().to_owned());
-    none(keys, "without TLS, nodes need these revoked shared keys", "Allow them first")?;
+    require_none(keys, "without TLS, nodes need these revoked shared keys", "Allow them first")?;
     let is_keyless = |certificate: &&NodeCertificate| {
         census.validity(certificate).is_accepted() && !security.can_enrol(certificate)
     };
     let keyless = census.certificates().filter(is_keyless).map(holder);
-    none(
+    require_none(
         keyless,
         "these nodes have a certificate and no shared key",
         "Give them keys and revoke their certificates",
@@ -93,11 +93,11 @@ fn revoke_key(census: &Census<'_>, from: &Principal, key: SharedKey) -> Result<(
         SharedKey::Client => {
             let clients = census.peers().filter(|peer| peer.role == Role::Client && uses_key(peer));
             let remedy = "Remount them with certificates from `mooseng join --renew TOKEN` or `mooseng cert issue NAME --role client --output FILE`";
-            none(clients.map(ToString::to_string), "these clients use the client key", remedy)
+            require_none(clients.map(ToString::to_string), "these clients use the client key", remedy)
         }
         SharedKey::Server => {
             let lacking = census.uncertified_servers().into_iter().chain(census.outdated_servers());
-            none(
+            require_none(
                 lacking,
                 "these servers may still need the server key",
                 "Start them, and wait until they have enrolled",
@@ -120,7 +120,7 @@ fn known_region(census: &Census<'_>, region: &str) -> Result<(), String> {
     known.retain(|name| !name.is_empty());
     let problem = format!("there is no region {region:?}");
     // This fails with the list of regions if there are any.
-    none(known, &format!("{problem}; the regions are"), "Check the name")?;
+    require_none(known, &format!("{problem}; the regions are"), "Check the name")?;
     Err(format!("{problem}: no master or chunkserver has a region"))
 }
 
@@ -136,13 +136,13 @@ fn retire(census: &Census<'_>, from: &Principal) -> Result<(), String> {
             && census.is_needed(certificate)
     };
     let remedy = "Running nodes renew within seconds. Start the others, or revoke their certificates";
-    none(
+    require_none(
         census.certificates().filter(is_stranded).map(holder),
         "an old authority still vouches for",
         remedy,
     )?;
     let outdated = if old.is_empty() { Default::default() } else { census.outdated_servers() };
-    none(outdated, "these servers have not confirmed the current policy", "Start them, and retry")
+    require_none(outdated, "these servers have not confirmed the current policy", "Start them, and retry")
 }
 
 fn revoke_node(census: &Census<'_>, from: &Principal, node: &NodeId) -> Result<(), String> {
@@ -161,6 +161,7 @@ fn revoke_node(census: &Census<'_>, from: &Principal, node: &NodeId) -> Result<(
     });
     let is_voter =
         census.root.members().members.iter().any(|member| member.voter && member.name == certificate.name);
+    // A voter still needs this certificate if it is connected with it, or has no newer one.
     if certificate.role == NodeRole::Master && is_voter && (census.is_connected(node) || !is_replaced) {
         return Err(format!(
             "{} is a voter: run `mooseng cluster remove-master NAME` first",

@@ -43,14 +43,14 @@ pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -
     let authority = |certificate: &Bytes| {
         let fingerprint = tls::fingerprint(certificate);
         let info = AuthorityInfo::of(certificate).ok();
-        let is_its = |certificate: &&NodeCertificate| {
+        let is_from_authority = |certificate: &&NodeCertificate| {
             certificate.authority == fingerprint && census.validity(certificate).is_accepted()
         };
         pb::AuthorityStatus {
             expires_ns: info.as_ref().map_or(0, |info| info.expires.raw()),
             subject: info.map(|info| info.subject).unwrap_or_default(),
             fingerprint: Bytes::copy_from_slice(&fingerprint),
-            certificates: census.certificates().filter(is_its).count() as u32,
+            certificates: census.certificates().filter(is_from_authority).count() as u32,
         }
     };
     let mut status = pb::SecurityStatus {
@@ -79,13 +79,13 @@ pub(crate) fn summary(cluster: &Cluster, root: &Group, now: Now) -> Option<pb::S
     let census = Census::new(cluster, root, now);
     let security = root.state().access().security();
     let needed = needed(&census);
-    let those = |validity| {
+    let with_validity = |validity| {
         let census = &census;
         needed.iter().filter(move |record| census.validity(record) == validity)
     };
     let named = [Validity::Expired, Validity::Expiring]
         .into_iter()
-        .flat_map(|validity| those(validity).take(SUMMARIZED_MAX));
+        .flat_map(|validity| with_validity(validity).take(SUMMARIZED_MAX));
     let issuer =
         security.authorities.first().and_then(|authority| AuthorityInfo::of(&authority.certificate).ok());
     Some(pb::SecuritySummary {
@@ -93,8 +93,8 @@ pub(crate) fn summary(cluster: &Cluster, root: &Group, now: Now) -> Option<pb::S
         plaintext_regions: security.plaintext_regions.iter().cloned().collect(),
         authority_expires_ns: issuer.map(|issuer| issuer.expires.raw()),
         first_expiry_ns: needed.first().map(|record| record.expires.raw()),
-        expiring: those(Validity::Expiring).count() as u32,
-        expired: those(Validity::Expired).count() as u32,
+        expiring: with_validity(Validity::Expiring).count() as u32,
+        expired: with_validity(Validity::Expired).count() as u32,
         overdue: named.map(|record| certificate(&census, record)).collect(),
     })
 }
@@ -130,15 +130,16 @@ pub(super) fn list(census: &Census<'_>, after: &[u8]) -> Result<pb::ListCertific
     let records = census.state.access().node_certificates();
     let revocations = &census.state.access().security().revoked_nodes;
     let mut nodes: Vec<&NodeId> =
-        records.range((from, Unbounded)).map(|record| record.0).take(PAGE_MAX + 1).collect();
+        records.range((from, Unbounded)).map(|(node, _)| node).take(PAGE_MAX + 1).collect();
     nodes.extend(
         revocations
             .range((from, Unbounded))
-            .map(|revocation| revocation.0)
+            .map(|(node, _)| node)
             .filter(|node| !records.contains_key(*node)),
     );
     nodes.sort_unstable();
-    let next = nodes.get(PAGE_MAX).map(|_| Bytes::copy_from_slice(nodes[PAGE_MAX - 1])).unwrap_or_default();
+    // If more nodes follow, the next page starts after the last node of this one.
+    let next = if nodes.len() > PAGE_MAX { Bytes::copy_from_slice(nodes[PAGE_MAX - 1]) } else { Bytes::new() };
     let status = |node: &NodeId| match records.get(node) {
         Some(record) => certificate(census, record),
         None => revoked(census, node),

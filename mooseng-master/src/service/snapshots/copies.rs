@@ -1,5 +1,8 @@
-//! Carries out the steps of copies: clones for writers of pinned extents, private copies that merge patches, and stand-ins
-//! for the chunks of lapsed writers.
+//! Carries out the steps of copies. Each makes a new chunk from an *extent*, the content at one chunk index of a file:
+//!
+//! - A *clone* keeps the old content for the mirrors' snapshots that pin the extent, so that its writer can go on.
+//! - A *private copy* takes the place of the file's patch, for example to merge a *stack* of patches that is full.
+//! - A *stand-in* serves the snapshots of trees in place of a chunk that a lapsed session has leased.
 
 use std::time::Duration;
 
@@ -51,6 +54,7 @@ fn clone_server(state: &MetaState, chunk: ChunkId) -> Option<ServerId> {
     state.chunk(chunk)?.layout.replicas(chunk).next().map(|(server, _)| server)
 }
 
+/// Tells the copier whether the state has a pending chunk for this copy, and whether the copy is still of use.
 fn view(registry: &Registry, state: &MetaState, purpose: Purpose, at: ExtentId, now: Now) -> CopyView {
     let (pending, is_of_use) = match purpose {
         Purpose::Clone => {
@@ -184,8 +188,8 @@ impl SnapshotHandler<'_> {
         let view = |at| view(&self.cluster.registry, group.state(), purpose, at, now);
         for (at, step) in self.work.copier.turn(purpose, now.mono, abandoned, view) {
             if let Err(why) = self.take_step(group, now, purpose, at, step) {
-                let reason =
-                    format!("a writer of {} could not wait for a chunk to be preserved: {why}", at.0);
+                let (inode, _) = at;
+                let reason = format!("a writer of {inode} could not wait for a chunk to be preserved: {why}");
                 for snapshot in group.state().cuts().snapshots_pinning(at) {
                     self.abandon_snapshot(group, snapshot, &reason);
                 }
@@ -217,8 +221,8 @@ impl SnapshotHandler<'_> {
             }
             (CopyStep::Begin(failed), Purpose::StandIn) => {
                 let servers = self.copy_targets(group.state(), now.mono, extent, &failed, Urgency::Awaited);
-                if let Some(server) = servers {
-                    propose(group, TreeCommand::BeginStandIn(extent, server));
+                if let Some(servers) = servers {
+                    propose(group, TreeCommand::BeginStandIn(extent, servers));
                 }
             }
             (CopyStep::Fill(chunk), _) => {
@@ -266,7 +270,9 @@ impl SnapshotHandler<'_> {
         if layout.replicas(chunk).any(|(holder, _)| servers.contains(&holder)) {
             servers.retain(|server| layout.replicas(chunk).any(|(holder, _)| holder == *server));
         }
-        servers.get(chunk.raw().checked_rem(servers.len() as u64)? as usize).copied()
+        // The chunk id spreads the clones over the servers. Without any server there is no remainder.
+        let choice = chunk.raw().checked_rem(servers.len() as u64)?;
+        servers.get(choice as usize).copied()
     }
 
     fn begin_private_copy(
@@ -277,7 +283,7 @@ impl SnapshotHandler<'_> {
         failed: &[ServerId],
     ) {
         let state = group.state();
-        // A restore cannot follow any other copy than a merge, so only a writer may cause one.
+        // A restore can follow a merge but no other kind of copy, so those others are begun only for a waiting writer.
         let has_writer =
             self.parked.requests.iter().any(|request| (request.lease.inode, request.lease.index) == at);
         let begin = match (state.shared_chunks().is_worth_merging(at, wall), has_writer) {
@@ -303,8 +309,9 @@ impl SnapshotHandler<'_> {
         // Only a waiting caller justifies fewer copies than the goal has, and only once all servers had time to connect.
         let may_degrade = urgency == Urgency::Awaited
             && !(self.cluster.is_young(now) && self.cluster.registry.awaits(failed));
+        let (inode, _) = at;
         let mut choices =
-            [failed, &[]].into_iter().map(|left_out| place_copy(self.cluster, state, now, at.0, left_out));
+            [failed, &[]].into_iter().map(|left_out| place_copy(self.cluster, state, now, inode, left_out));
         let choice =
             choices.find(|choice| !choice.placed.is_empty() && (choice.missing.is_empty() || may_degrade))?;
         for server in choice.servers() {

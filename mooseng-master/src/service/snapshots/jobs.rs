@@ -1,4 +1,6 @@
 //! Advances the jobs on trees in turn, one log entry at a time, so that other commands pass between their steps.
+//!
+//! A job clones, restores or removes a directory tree inside the masters. It is identified by its token.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,7 +19,7 @@ use crate::write_lease::tree_cuts::Delegations as _;
 
 /// After this time a step is proposed again. The group may have dropped it.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
-/// The pause of a job that waits for credit, or for the end of a switch of the primary.
+/// The pause of a job that waits for quota credit, or for the end of a switch of the primary.
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -63,7 +65,7 @@ impl JobWork {
         if leases.is_satisfied(&waits, now) { None } else { Some(waits) }
     }
 
-    /// Whether the masters have the buffered changes that precede a job, and its pause is over.
+    /// Recalls the delegations in a job's tree. Returns whether all have come back, and the job's pause is over.
     fn is_ready(&mut self, state: &MetaState, leases: &mut LeaseTable, job: &NewJob, now: Duration) -> bool {
         let running = match self.running.entry(job.token) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -72,7 +74,8 @@ impl JobWork {
                 entry.insert(Running { delegated: delegated_in_job(state, job, known), not_before: now })
             }
         };
-        // Without this recall, the job would miss changes that clients have buffered in its tree.
+        // `is_awaited` recalls the delegation, and returns whether it has yet to come back. Without the recall, the job
+        // would miss changes that clients have buffered in its tree.
         running.delegated.retain(|inode| leases.is_awaited(*inode, now));
         running.delegated.is_empty() && running.not_before <= now
     }

@@ -24,6 +24,7 @@ use crate::repair::{
 pub(super) struct RoundView<'a, 'b> {
     pub(super) round: &'a Round<'b>,
     runs: Option<&'a mut Runs>,
+    /// The number of placements that this view has computed.
     placements: usize,
     assumed: Assumed,
     /// The chunks for which a placement has found no server.
@@ -126,6 +127,8 @@ impl<'a, 'b> RoundView<'a, 'b> {
             let own = contributing(goal, &needs.staying, &others, self.round.registry);
             place(goal, &self.known(own.into_iter()), true)
         };
+        // With several goals, or one that says what no two copies may share, each is first tried by itself. Then the
+        // goals are tried against all staying copies. The last resort is a copy that no goal counts.
         let matching = needs
             .goals
             .iter()
@@ -240,11 +243,13 @@ impl ClusterView for RoundView<'_, '_> {
         }
         match inspector.chunk_state_of(chunk, row, None) {
             ChunkState::Known { row, view, shards } => {
-                let (_, step) = next_step(self.round, chunk, &view, shards.as_deref()).1?;
+                let (_, next) = next_step(self.round, chunk, &view, shards.as_deref());
+                let (_, step) = next?;
                 Some((step, self.round.state().chunk_table().copy_length(&row)))
             }
             ChunkState::Encoded { row, view, code } => {
-                let (_, step) = assess_shards(&view, code).1?;
+                let (_, next) = assess_shards(&view, code);
+                let (_, step) = next?;
                 Some((
                     regions::permitted(self.round, chunk, step)?,
                     self.round.state().chunk_table().copy_length(&row),
@@ -257,6 +262,7 @@ impl ClusterView for RoundView<'_, '_> {
 
     fn target(&mut self, chunk: ChunkId, targets: &Targets<'_>) -> Option<ServerId> {
         let needs = self.needs(chunk)?;
+        // Small chunks with the same needs share one placement, a run, so that their server fetches them in one batch.
         let is_batched = self.has_batches() && needs.is_small && targets.failing.is_empty();
         let target = if is_batched
             && let Some(runs) = &mut self.runs

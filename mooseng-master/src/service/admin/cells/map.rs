@@ -85,9 +85,9 @@ pub(in crate::service) fn junction(groups: &Groups, junction: &Junction) -> pb::
     }
 }
 
-/// Returns the root directory and the pinned directories, parents first.
+/// Returns the root directory and the pinned directories (the junctions and those above them), parents first.
 pub(in crate::service) fn directories(state: &MetaState) -> Result<Vec<pb::PinnedDirectory>, FsError> {
-    let directory = |parent: InodeId, name: &[u8], inode| {
+    let directory = |parent: InodeId, name: &[u8], inode| -> Result<pb::PinnedDirectory, FsError> {
         Ok(pb::PinnedDirectory {
             attr: Some(state.namespace().attributes(inode)?.into()),
             parent: parent.raw(),
@@ -97,10 +97,14 @@ pub(in crate::service) fn directories(state: &MetaState) -> Result<Vec<pb::Pinne
     };
     // The paths of several junctions may lead through the same directory, which is listed only once.
     let mut seen = BTreeSet::new();
-    let below =
-        state.cell_map().junctions.values().flat_map(|junction| junction.pinned().zip(&junction.components));
-    let below = below.filter(|(_, component)| seen.insert(component.inode));
-    let below =
-        below.map(|(parent, component)| directory(parent, component.name.as_bytes(), component.inode));
-    std::iter::once(directory(InodeId::ROOT, b"", InodeId::ROOT)).chain(below).collect()
+    let mut listed = vec![directory(InodeId::ROOT, b"", InodeId::ROOT)?];
+    for junction in state.cell_map().junctions.values() {
+        // `pinned` starts at the root, one level above `components`, so it yields the parent of each component.
+        for (parent, component) in junction.pinned().zip(&junction.components) {
+            if seen.insert(component.inode) {
+                listed.push(directory(parent, component.name.as_bytes(), component.inode)?);
+            }
+        }
+    }
+    Ok(listed)
 }

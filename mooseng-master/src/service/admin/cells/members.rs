@@ -41,11 +41,14 @@ pub(super) fn create(
         return rejected("the leader chooses the voters of a shared directory: omit --masters".into());
     }
     let existing = path.last().and_then(|(parent, name)| state.namespace().attributes_at(*parent, name).ok());
-    // A new directory inherits its parent's default ACL.
-    let origin = existing.map(|attr| attr.inode).or(path.last().map(|(parent, _)| *parent));
-    if origin.and_then(|inode| state.cells().root_directory_from(inode)).is_some_and(|directory| {
-        directory.default_acl.len().max(existing.map_or(0, |_| directory.access_acl.len())) > ACL_BYTES_MAX
-    }) {
+    // An existing directory brings both of its ACLs along. A new one only inherits its parent's default ACL.
+    let acl_source = existing.map(|attr| attr.inode).or(path.last().map(|(parent, _)| *parent));
+    let acls = acl_source.and_then(|inode| state.cells().root_directory_from(inode));
+    let has_long_acl = acls.is_some_and(|directory| {
+        directory.default_acl.len() > ACL_BYTES_MAX
+            || (existing.is_some() && directory.access_acl.len() > ACL_BYTES_MAX)
+    });
+    if has_long_acl {
         return rejected(format!(
             "an ACL in a shared directory has at most {ACL_BYTES_MAX} bytes: shorten the directory's ACL first"
         ));
@@ -94,10 +97,11 @@ pub(super) fn repeated(
     request: &pb::CreateCellRequest,
 ) -> Result<Action, CallError> {
     let cells = groups.root().state().cell_map();
-    if cells.is_linked(junction.id)
-        || !request.shared
-        || !cells.cells_of(junction.id).map(|cell| &cell.region).eq(&request.regions)
-    {
+    // A junction is linked once one of its cells has become active, which ends its creation.
+    let is_retry = !cells.is_linked(junction.id)
+        && request.shared
+        && cells.cells_of(junction.id).map(|cell| &cell.region).eq(&request.regions);
+    if !is_retry {
         return rejected(format!(
             "{} is a shared directory already: add regions with `mooseng cell add DIR --region REGION`",
             shown(&junction.path())

@@ -16,6 +16,7 @@ use crate::service::cluster::Cluster;
 use crate::service::decoding::{rejected, require_version};
 use crate::service::last_copy;
 
+/// Adds a mirror to a junction or, if `request.member` is set, a member to a shared directory.
 pub(super) fn add(
     cluster: &Cluster,
     groups: &Groups,
@@ -30,6 +31,7 @@ pub(super) fn add(
     let junction = junction_for(cells, request)?;
     let path = shown(&junction.path());
     let region = request.region.clone();
+    // A new member starts from the settings of an existing one, and a mirror from the defaults.
     let peer = if request.member { cells.cells_of(junction.id).next() } else { None };
     let settings = changed(
         peer.map(|cell| cell.settings).unwrap_or_default(),
@@ -38,12 +40,13 @@ pub(super) fn add(
     )?;
     let mut notes = check_region(cluster, state, &region)?;
     if let Some(cell) = cells.cells_of(junction.id).find(|cell| cell.region == region) {
-        // An addition that is still under way may be repeated.
-        let has_voters = request.masters.is_empty() || voters::sorted(&request.masters) == cell.voters;
+        // An addition that is still under way may be repeated. The junction's first cell has the junction's id, and was
+        // not made by an addition.
+        let has_same_voters = request.masters.is_empty() || voters::sorted(&request.masters) == cell.voters;
         if cell.phase == CellPhase::Creating
             && cell.id != junction.id
             && cell.settings == settings
-            && has_voters
+            && has_same_voters
         {
             return respond(&pb::ChangeCellsReply { cells: vec![map::info(groups, now.mono, cell)], notes });
         }
@@ -123,10 +126,11 @@ pub(super) fn check_removal(
 ) -> Option<Result<(), CallError>> {
     let cells = groups.root().state().cell_map();
     let junction = cells.junction_of(cell.id).filter(|junction| cells.cells_of(junction.id).count() > 1)?;
+    // `role` names the latest known primary. The reports show a promotion before the map's `junction.primary` does.
     let role = groups.reports().greatest_role(cells, junction)?;
     let path = shown(&junction.path());
     let reported = |cell| groups.reports().fresh(cell, now).map(|report| report.role.state);
-    let own = reported(cell.id);
+    let own_state = reported(cell.id);
     let objects = |cell| groups.reports().latest(cell).map(|report| report.inodes);
     let number = cell.id.raw();
     let region = &cell.region;
@@ -140,7 +144,7 @@ pub(super) fn check_removal(
         format!("a promotion at {path} is under way: try again when `mooseng mirror status` shows its end")
     } else if force || cell.phase == CellPhase::Creating {
         return Some(Ok(()));
-    } else if own.is_none() {
+    } else if own_state.is_none() {
         format!(
             "the mirror in {region} does not answer, and may have been promoted: start it, or destroy it with --force"
         )
@@ -149,12 +153,12 @@ pub(super) fn check_removal(
             "the primary of {path} does not answer, so the mirror in {region} may be the only copy: start the primary, or destroy the mirror with --force"
         )
     } else if groups.reports().latest(cell.id).is_some_and(|report| report.role.has_own_files)
-        || own.is_some_and(|state| state.role != role || state.stage != mooseng_meta::RoleStage::Steady)
+        || own_state.is_some_and(|state| state.role != role || state.stage != mooseng_meta::RoleStage::Steady)
     {
         format!(
             "the mirror in {region} may have files that the primary lacks: copy and delete those in its lost+found and its snapshots, or destroy them with --force"
         )
-    } else if own.is_some_and(|state| state.was_primary()) && objects(cell.id) > objects(role.primary) {
+    } else if own_state.is_some_and(|state| state.was_primary()) && objects(cell.id) > objects(role.primary) {
         // The new primary may have had no space for the trash, so the former one may have the only copy of it.
         format!(
             "the former primary in {region} has more objects than its successor: try again after the next round, check `mooseng --cell {number} trash list`, or destroy them with --force"

@@ -52,6 +52,7 @@ fn find<'a>(all: &[Candidate<'a>], numbers: &[u64]) -> Result<Vec<Candidate<'a>>
     if numbers.len() > CELL_VOTERS_MAX {
         return Err(format!("a cell has at most {CELL_VOTERS_MAX} voters"));
     }
+    // Several incarnations of one master share a number. One that responds is preferred.
     let find = |number: &u64| match all
         .iter()
         .filter(|master| master.number == *number)
@@ -74,8 +75,10 @@ fn least_loaded<'a>(all: &[Candidate<'a>], region: &str) -> Result<Vec<Candidate
         let best = free.min_by_key(|master| (master.cells, master.number)).copied();
         chosen.extend(best);
     }
+    if !chosen.is_empty() {
+        return Ok(chosen);
+    }
     match permitted().next() {
-        _ if !chosen.is_empty() => Ok(chosen),
         Some(_) => Err(format!("no master of region {region} responds")),
         None => Err(format!("region {region} has no master: add one, or name the voters with --masters")),
     }

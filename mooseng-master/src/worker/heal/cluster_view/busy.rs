@@ -39,6 +39,8 @@ impl<'a> RoundView<'a, '_> {
         if at_once.is_empty() || busy.is_empty() {
             return at_once;
         }
+        // The free servers suffice unless the busy ones would allow more replicas, or keep them further apart. In that
+        // case only the free servers of the better placement start now.
         let mut best = place(&[free, busy].concat());
         if best.len() <= at_once.len()
             && self.shared_domains(staying, &at_once) <= self.shared_domains(staying, &best)
@@ -49,7 +51,8 @@ impl<'a> RoundView<'a, '_> {
         best
     }
 
-    /// Returns how many pairs of replicas share a region, a rack and a host.
+    /// Returns how many pairs of replicas share a region, a rack and a host. Arrays compare in this order, so a shared
+    /// region weighs most.
     fn shared_domains(&self, staying: &[ServerId], new: &Places) -> [usize; 3] {
         let servers = self.known(staying.iter().copied().chain(new.iter().map(|(_, server)| *server)));
         servers.iter().enumerate().fold([0; 3], |sum, (at, server)| {
