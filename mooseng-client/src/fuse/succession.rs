@@ -1,5 +1,8 @@
 //! The succession of a mount's processes: what one records about the kernel's handles and requests, and what the next
 //! makes of it (docs/design/surviving-mount.md).
+//!
+//! A mount survives a crash or an upgrade of its serving process. The records are in the *ledger*, shared memory that
+//! outlives each process. The kernel resends its unanswered requests to the next one.
 
 mod authors;
 mod caches;
@@ -55,7 +58,7 @@ pub(crate) struct Succession {
     errors: Mutex<Records>,
     /// The masters' addresses as last recorded, and the log that holds them in the ledger.
     masters: Mutex<Option<(Vec<Arc<str>>, Log)>>,
-    /// The changes that earlier processes had begun.
+    /// The request ids of the changes that earlier processes had begun and not answered. They may have been applied.
     in_doubt: BTreeSet<u64>,
     /// The handles of earlier processes, by the requests that opened them.
     opened_by: HashMap<u64, Handle>,
@@ -123,7 +126,7 @@ impl Succession {
 
     /// Returns the handle that an earlier process opened for this request, without a reply.
     pub(super) fn undelivered_handle(&self, request: u64) -> Option<Handle> {
-        (request & RESENT != 0).then(|| self.opened_by.get(&request).copied())?
+        if request & RESENT == 0 { None } else { self.opened_by.get(&request).copied() }
     }
 
     /// Records a change until it is answered. Fails if an earlier process may have applied it, or lost another of the caller's.
@@ -208,6 +211,7 @@ impl Router {
         let Some(client) = clients.first() else { return };
         // A successor tries the last address first. That is the leader's, so that a master that is down does not
         // prolong the pause.
+        // The log below has the list in reverse.
         let masters = [client.masters.watch().masters(), vec![client.masters.leader().0]].concat();
         let mut recorded = self.succession.masters.lock();
         let ledger = &self.succession.ledger;

@@ -109,6 +109,8 @@ pub fn unmount(path: &Path) -> Result<PathBuf> {
         rustix::mount::unmount(&point, UnmountFlags::empty())?;
         clone
     } else {
+        // Without a clone, this descriptor makes the mount busy, so it can only be detached. That would also succeed
+        // while programs use it, so the daemon is asked for their open files.
         let root = open_path(&point)?;
         if status(&root)?.open_files > 0 {
             return Err(ControlError::Busy);
@@ -160,7 +162,8 @@ pub(super) fn is_served(path: &Path) -> bool {
 /// Moves the mount that holds `path` to the installed program, and returns the version of that.
 #[doc(hidden)]
 pub fn upgrade_mount(path: &Path) -> Result<String> {
-    let outcome = match read_attribute(&open_path(&locate(path)?.1)?, UPGRADE) {
+    let (_, point) = locate(path)?;
+    let outcome = match read_attribute(&open_path(&point)?, UPGRADE) {
         Err(ControlError::Unsupported) => {
             "this daemon cannot hand its mount over; unmount and mount it again".into()
         }
@@ -215,8 +218,9 @@ fn sync(directory: &OwnedFd) -> Result<()> {
     }
     // This queues a write for each dirty page of the kernel, but does not wait for the replies.
     let queued = rustix::fs::syncfs(open_directory(&descriptor_path(directory))?);
-    // The kernel passes on requests in order, but keeps writes back while its background queue is full. The queue was
-    // not full when a request was sent if few others were outstanding then.
+    // The daemon must have all those writes before it syncs. The kernel passes on requests in order, except that it
+    // keeps writes back while its background queue is full. So this waits for a status request that was sent while few
+    // others were outstanding: the queue was not full then, and that request has overtaken no write.
     loop {
         let after = status(directory)?;
         let outstanding = after.received.saturating_sub(before.received) + before.in_progress;
@@ -271,13 +275,14 @@ pub(super) fn detach(point: &Path) -> Result<()> {
 
 fn unmount_with(point: &Path, flags: UnmountFlags) -> Result<()> {
     match rustix::mount::unmount(point, flags) {
+        // An unprivileged user needs the set-user-ID helper.
         Err(Errno::PERM) => {}
         detached => return Ok(detached?),
     }
     let how = if flags.contains(UnmountFlags::DETACH) { "-uz" } else { "-u" };
     let run = |program| Command::new(program).args([how, "--"]).arg(point).stdin(Stdio::null()).output();
-    let run = run("fusermount3").or_else(|_| run("/bin/fusermount3")).or_else(|_| run("fusermount"));
-    let output = run.map_err(|error| io::Error::other(format!("run fusermount3: {error}")))?;
+    let output = run("fusermount3").or_else(|_| run("/bin/fusermount3")).or_else(|_| run("fusermount"));
+    let output = output.map_err(|error| io::Error::other(format!("run fusermount3: {error}")))?;
     if output.status.success() {
         return Ok(());
     }

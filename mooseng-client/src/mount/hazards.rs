@@ -43,7 +43,7 @@ pub(super) fn watch(namespace: &Arc<Namespace>, place: &Place) -> io::Result<Syn
     let reported = Arc::clone(&namespace.resources().identity.hazards);
     let device = place.device.clone();
     let is_reexport = namespace.options().reexport;
-    // The kernel reads these settings once for each connection.
+    // The kernel applies these settings only when a mount connects, so they are read once here too.
     let has_timeout = REQUEST_TIMEOUTS.into_iter().any(is_set);
     Threads::default().spawn("hazards", move || {
         loop {
@@ -72,6 +72,7 @@ fn is_exported(device: &str) -> bool {
         return false;
     }
     let mounts = mount_table::read().unwrap_or_default();
+    // A path is on the mount with the longest mount point above it.
     paths.iter().any(|path| {
         let above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
         above.max_by_key(|mount| mount.point.as_os_str().len()).is_some_and(|mount| mount.device == device)

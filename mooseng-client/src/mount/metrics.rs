@@ -60,6 +60,7 @@ impl Source for Monitor {
         let reads = clients.iter().map(|client| client.queues.fetchers.in_flight_max());
         samples.set(&WINDOW, &["read"], reads.sum::<usize>());
         let masters = || clients.iter().map(|client| &client.masters);
+        // A cell that is still being opened has no client yet, so the wait for it counts in both gauges.
         let opening = self.namespace.longest_opening();
         samples.set(&WAIT, &[], masters().map(|cell| cell.longest_wait()).fold(opening, Duration::max));
         samples.set(&CONTACT, &[], masters().map(|cell| cell.leader_silence()).fold(opening, Duration::max));

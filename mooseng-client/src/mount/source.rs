@@ -76,7 +76,8 @@ impl Source {
     }
 }
 
-/// Two snapshots in one backup mount would have the same inode numbers.
+/// Fails unless the directory is inside one snapshot. A backup mount shows the inode numbers of the original objects,
+/// which two snapshots would share.
 fn require_snapshot(namespace: &Namespace, directory: InodeId) -> anyhow::Result<()> {
     let original = namespace
         .client_of(directory)?
@@ -84,6 +85,7 @@ fn require_snapshot(namespace: &Namespace, directory: InodeId) -> anyhow::Result
         .admin()
         .original(directory)
         .context("ask for the snapshot")?;
+    // Inode 0 means that the masters name no original.
     ensure!(
         original.inode != 0,
         "the option backup needs masters of this release, and a directory in a snapshot: MASTERS:/DIR/.snapshots/NAME"

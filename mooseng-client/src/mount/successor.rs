@@ -43,7 +43,7 @@ pub(super) fn run(
     memory::protect_process();
     let mut masters: Vec<String> = Vec::new();
     let learnt =
-        shared.entries(Topic::Masters).into_iter().filter_map(|entry| String::from_utf8(entry.1).ok());
+        shared.entries(Topic::Masters).into_iter().filter_map(|(_, address)| String::from_utf8(address).ok());
     for master in learnt.chain(options.config.masters) {
         if masters.len() < MASTERS_MAX && !masters.contains(&master) {
             masters.push(master);
@@ -53,6 +53,7 @@ pub(super) fn run(
     if message.kind() == Kind::Prepare {
         shared.check()?;
         check_before_takeover(&setup, &options)?;
+        // The supervisor keeps this executable open, so that it can restart it even if the file is replaced.
         supervisor.send(&Message::new(Kind::Prepared, ""), &[Program::own()?.0.as_fd()]);
     }
     while message.kind() != Kind::TakeOver {
@@ -99,6 +100,8 @@ fn reconnect(
     let mut logged = String::new();
     let mut has_refused = false;
     while let Err(error) = &outcome {
+        // Programs wait through an outage for as long as any call would. After that, or when the masters refuse the
+        // mount, the stand-in fails their requests between the attempts.
         let programs_wait = match error {
             ClientError::GaveUp { .. } => clock.monotonic() < Duration::from_millis(options.config.retry_ms),
             ClientError::Denied { .. } | ClientError::Rejected { .. } => false,

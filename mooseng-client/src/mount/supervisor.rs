@@ -1,5 +1,8 @@
 //! The supervisor: the process that a user starts. It keeps the FUSE device and the ledger open, and runs one worker after
 //! another. It talks to no server, and reads requests only to fail them when the mount has ended.
+//!
+//! A *worker* is the process that serves the mount. The *ledger* is shared memory in which it records what its
+//! successor must know.
 
 pub(super) mod worker;
 
@@ -60,8 +63,11 @@ struct Supervisor {
     program: Program,
     previous: Option<Program>,
     worker: Worker,
+    /// When the worker was started.
     started: Duration,
+    /// How many workers came before it.
     generation: u32,
+    /// The crashes in a row of the present program.
     crashes: u32,
     upgrade: Upgrade,
     /// Workers that have yet to be waited for.
@@ -82,7 +88,8 @@ pub(super) fn run(arguments: Vec<OsString>, detach: bool) -> Result<ExitCode> {
     memory::protect_process();
     let stops = watch(&[SIGTERM, SIGINT])?;
     let upgrades = watch(&[SIGUSR2])?;
-    // If the caller has left this signal ignored, the kernel discards the workers' exit statuses.
+    // If the caller has left this signal ignored, the kernel discards the workers' exit statuses. Any handler prevents
+    // that, so nothing reads this flag.
     signal_hook::flag::register(SIGCHLD, Arc::default())?;
     let program = Program::own().context("find this program")?;
     let worker = Worker::spawn(&program.path(), &arguments).context("start the serving process")?;
@@ -146,6 +153,7 @@ fn watch(signals: &[i32]) -> io::Result<UnixStream> {
     reader.set_nonblocking(true).map(|()| reader)
 }
 
+/// Consumes the signals that a socket of `watch` has received. Returns whether there were any.
 fn has_arrived(mut signals: &UnixStream) -> bool {
     signals.read(&mut [0; 64]).is_ok()
 }
@@ -161,7 +169,7 @@ impl Supervisor {
         let tick = Timespec::try_from(if is_busy { BUSY_TICK } else { IDLE_TICK }).unwrap_or_default();
         // The caller checks every source anyway.
         poll(&mut sources, Some(&tick)).ok();
-        // A successor that waits for the masters does not read the device yet.
+        // A successor that waits for the masters does not read the device yet, so it would not notice an unmount.
         if !self.is_serving && self.is_unmounted() {
             self.worker.signal(Signal::TERM);
         }
@@ -211,10 +219,11 @@ impl Supervisor {
         let mut files = files.into_iter();
         // A mount that waits for its cluster sends this message again when it has reached it, but must detach
         // only once.
-        let detached = if std::mem::take(&mut self.detach) { background::detach() } else { Ok(()) };
-        if let Err(error) =
-            files.next().map_or(Ok(()), |log| background::redirect_log(&log.into())).and(detached)
-        {
+        let must_detach = std::mem::take(&mut self.detach);
+        let detached = if must_detach { background::detach() } else { Ok(()) };
+        // The first descriptor is the log, and the others are those of `self.files`.
+        let redirected = files.next().map_or(Ok(()), |log| background::redirect_log(&log.into()));
+        if let Err(error) = redirected.and(detached) {
             tracing::error!(%error, "failed to go to the background; unmounting");
             self.stop();
         }
@@ -225,7 +234,8 @@ impl Supervisor {
 
     fn stop(&mut self) {
         self.is_stopping = true;
-        // Only a worker that serves can save the kernel's dirty pages and end the session.
+        // Only a worker that serves can save the kernel's dirty pages and end the session. One that is taking over
+        // therefore gets the signal later, when it reports that it serves.
         if !matches!(self.upgrade, Upgrade::TakingOver(_)) {
             self.worker.signal(Signal::TERM);
         }
@@ -305,7 +315,8 @@ impl Supervisor {
         }
     }
 
-    /// Whether the mount ends with the worker.
+    /// Whether the mount ends with the worker: no successor can continue without a ledger or after an unmount, and none
+    /// is wanted after a stop. If the worker has handed over already, its successor carries out the stop.
     fn is_over(&self) -> bool {
         !self.has_ledger() || self.is_unmounted() || self.is_stopping && self.handed_over.is_none()
     }
@@ -371,7 +382,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Lets the dead workers exit. A thread that waits for a program's request would keep the connection open forever.
+    /// Lets the dead workers exit. One of their threads may wait in the kernel for a program, which waits for a reply.
+    /// That would keep the connection open forever, so this fails the requests until the workers are gone.
     fn await_exits(&mut self) {
         self.cancel_upgrade();
         let mut is_any_left =
@@ -402,6 +414,7 @@ impl Supervisor {
         } else if self.setup.is_empty()
             && let Some(signal @ (SIGTERM | SIGINT)) = status.and_then(|status| status.signal())
         {
+            // The signal has ended the worker before it mounted anything, so it ends this process in the same way.
             signal_hook::low_level::emulate_default_handler(signal)?;
         }
         bail!("the serving process has died; data that it had not synced may be lost")

@@ -1,4 +1,7 @@
 //! Entry and attribute replies to the kernel, and their cache timeouts.
+//!
+//! An *entry* reply tells the kernel which object a name refers to, with one timeout for the name and one for the
+//! attributes. Where a result comes with a `Duration`, that limits the timeouts, and `Duration::MAX` sets no limit.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -34,6 +37,7 @@ impl FuseFs {
         if attr.kind == FileKind::File {
             self.kernel.state(attr.inode).note_cached();
         }
+        // Thread 0 stands for an unknown caller.
         self.record_reply(attr, AttrOutcome::MayDiscard, 0)
     }
 
@@ -96,6 +100,8 @@ impl FuseFs {
         }
         let thread = ids.thread;
         let is_retry = self.stale_retries.has(thread, self.now());
+        // `Ok(None)` means that no follower answers, so the cache or the leader does below. A retry after `ESTALE`
+        // needs the current object, and a follower may be behind.
         let from_follower = match is_retry || !self.client.masters.has_weak_level() {
             true => Ok(None),
             false => {
@@ -103,7 +109,7 @@ impl FuseFs {
             }
         };
         if let Some(found) = from_follower.transpose() {
-            if self.cross(&found, call) {
+            if self.reply_if_junction(&found, call) {
                 return;
             }
             return call.finish(found, |reply, (attr, ttl)| {
@@ -134,13 +140,13 @@ impl FuseFs {
                 return self.absent(parent, name, call);
             }
         }
-        if !self.cross(&found, call) {
+        if !self.reply_if_junction(&found, call) {
             self.entry_until(parent, name, found, call);
         }
     }
 
     /// Replies to a lookup that has found a junction. Returns `false` for any other result.
-    fn cross(&self, found: &Result<(Attributes, Duration)>, call: &Call<'_, ReplyEntry>) -> bool {
+    fn reply_if_junction(&self, found: &Result<(Attributes, Duration)>, call: &Call<'_, ReplyEntry>) -> bool {
         let root = found.as_ref().ok().and_then(|(attr, _)| self.junctions.cross(attr).transpose());
         let Some(root) = root else { return false };
         call.finish(root, |reply, attr| reply_cell_root(reply, &attr));
@@ -156,7 +162,8 @@ impl FuseFs {
         call: &Call<'_, ReplyAttr>,
     ) {
         call.finish(self.stat_with_original(inode, ids.thread), |reply, (attr, ttl, original)| {
-            // A permission check sends the same request as `stat`, without a handle.
+            // A permission check sends the same request as `stat`, without a handle. `NeedsLength` is only for a caller
+            // that does not depend on new permissions: one with a handle, or an owner whose rights are unchanged.
             let reception = if handle.is_some() || keeps_rights(&self.kernel, &attr, ids.uid) {
                 AttrOutcome::NeedsLength
             } else {
@@ -242,6 +249,8 @@ impl FuseFs {
         if !is_gone {
             return result;
         }
+        // The kernel retries only once after `ESTALE`, so a thread that is known to be retrying gets the object even
+        // without links. `None` means that this is the first attempt.
         match self.stale_retries.again(thread, inode, self.now()) {
             Some(RetryPath::ByName(found)) => Ok((found, Duration::ZERO)),
             Some(RetryPath::Directly) => result,
@@ -330,7 +339,8 @@ impl FuseFs {
             let of_attributes = if self.may_cache_old_acl(&attr) { Duration::ZERO } else { of_attributes };
             let file_attr = self.record_attr(&attr);
             let generation = self.generation(&attr);
-            // A cached name would expose these attributes to the next program too.
+            // The minimum timeout is meant for this caller alone. If the kernel caches the name, the next program
+            // would get these attributes without a request too, so there is no minimum then.
             let at_least = if of_name == KERNEL_LEASE_TTL { Duration::ZERO } else { ENTRY_ATTR_TTL_MIN };
             let of_attributes = self.cache_policy().attribute_timeout(of_attributes.max(at_least));
             reply.entry_with_ttls(&of_attributes, &of_name, &file_attr, generation);
@@ -338,7 +348,9 @@ impl FuseFs {
     }
 }
 
-/// Whether a user owns a file whose length must be raised, and has the same rights under the kernel's former mode.
+/// Whether the kernel's outdated permissions of a file would do for this user, while its length would not. That is so
+/// if the user is the owner before and after the change, the owner's rights are the same, and the kernel's length may
+/// be too short.
 fn keeps_rights(kernel: &Kernel, attr: &Attributes, uid: Option<u32>) -> bool {
     let state = kernel.state(attr.inode);
     let Some(former) = state.sent.former_access(attr) else { return false };

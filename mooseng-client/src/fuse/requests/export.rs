@@ -74,14 +74,15 @@ impl FuseFs {
     fn object(&self, node: INodeNo) -> Result<Attributes> {
         let inode = self.id(node);
         let is_other_cell = inode.cell() != self.root.0.cell();
-        // The kernel must not learn a second id of its root.
-        if (inode == self.root.0 && node != INodeNo::ROOT)
-            || (is_other_cell && self.junctions.parent_of(inode.cell()).is_none())
-        {
+        // The kernel knows the mount's root as `INodeNo::ROOT`, and must not learn a second id for it. Another cell is
+        // part of this mount only through a junction.
+        let is_alias_of_root = inode == self.root.0 && node != INodeNo::ROOT;
+        if is_alias_of_root || (is_other_cell && self.junctions.parent_of(inode.cell()).is_none()) {
             return Err(FsError::Stale.into());
         }
         let (attr, _) = self.client.attrs.getattr_current(inode)?;
         self.junctions.check_uncovered(&attr)?;
+        // If the mount shows the whole cell, any name is inside it. Otherwise the name must be below the mount's root.
         let has_whole_cell = is_other_cell || is_cell_root(self.root.0);
         if attr.nlink > 0 && (has_whole_cell || self.client.dirs.is_within(&attr, self.root.0)?) {
             Ok(attr)

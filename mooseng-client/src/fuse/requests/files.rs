@@ -106,7 +106,7 @@ impl FuseFs {
         }
         self.kernel.update(self.id(ino), |state| state.note_request(ids.thread));
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
-        let _change = (!only_reads).then(|| self.client.admission.writable()).transpose()?;
+        let _change = if only_reads { None } else { Some(self.client.admission.writable()?) };
         self.recheck().access(ids, self.id(ino), OpenMode(flags.0).wanted())?;
         let open = || self.open_current(ino, only_reads, ids.thread);
         let file = self.posix.open(ids, self.id(ino), OpenMode(flags.0), open)?;
@@ -124,7 +124,8 @@ impl FuseFs {
             );
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
-                // Reads of cached pages cause no request, so the open stands for them.
+                // Reads of cached pages cause no request, so the open counts as a read. If that changes the access
+                // time, the kernel's attributes are outdated.
                 if only_reads && self.record_read(ino, flags) {
                     self.kernel.invalidate_own_change(attr.inode);
                 }
@@ -133,7 +134,8 @@ impl FuseFs {
                 open_flags |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
-        // A read-only handle has nothing to flush at close, but a close also releases locks.
+        // A read-only handle has no data to flush, so the kernel may skip the `FLUSH` at its close. That request also
+        // releases locks, so it is skipped only if the file is not in use for locks.
         if only_reads && !self.lock_users.needs_flush(file.inode()) {
             file.skips_flush.store(true, Ordering::Relaxed);
             file.inode.has_skipped_flush.store(true, Ordering::Relaxed);
@@ -159,11 +161,11 @@ impl FuseFs {
                 self.add_handle(file, flags, self.cache_flags(attr.inode, None, flags), call.id);
             (attr, handle, how)
         });
-        let late = call.deliver(opened, |reply, (attr, handle, how)| {
+        let undelivered = call.deliver(opened, |reply, (attr, handle, how)| {
             let ttl = self.cache_policy().timeouts(&attr, None, Duration::MAX).attributes;
             reply.created(&ttl, &self.record_attr(&attr), self.generation(&attr), handle, how);
         });
-        if let Some(Ok((attr, handle, _))) = late {
+        if let Some(Ok((attr, handle, _))) = undelivered {
             self.undo_open(attr.inode, handle, flags);
         }
     }
@@ -181,7 +183,7 @@ impl FuseFs {
         self.names_changed(parent);
 
         let undelivered = call.deliver(created, |reply, (attr, handle, open_flags)| {
-            // The kernel takes one timeout for both.
+            // This reply has a single timeout for both the name and the attributes.
             let timeouts = self.cache_policy().timeouts(&attr, Some((directory, name)), Duration::MAX);
             let timeout = timeouts.attributes.min(timeouts.name);
             let generation = self.generation(&attr);
@@ -218,7 +220,8 @@ impl FuseFs {
             how: how.bits(),
             is_fenced: false,
             has_error: false,
-            // This record outlives a crash, after which nothing tells whether a write has failed.
+            // After a failed direct write the kernel sends a truncation, its rollback. A process that reads this record
+            // after a crash cannot tell whether a write has failed, so it must expect one.
             expects_rollback: true,
         });
         (handle, how)
@@ -265,6 +268,7 @@ impl FuseFs {
         if flags.0 & libc::O_DSYNC == 0 || !file.bypasses_pages.load(Ordering::Relaxed) {
             return Ok(());
         }
+        // `O_SYNC` includes the bit of `O_DSYNC`, so only all of its bits together ask for a full sync.
         let only_data = flags.0 & libc::O_SYNC != libc::O_SYNC;
         // The write has taken effect, so it must not fail as interrupted.
         interrupt::masked(|| self.sync_file(file, only_data))
@@ -274,10 +278,11 @@ impl FuseFs {
     /// does, because only the masters know the end of the file. `existing` is `None` for a newly created file.
     fn cache_flags(&self, inode: InodeId, existing: Option<&Attributes>, flags: OpenFlags) -> FopenFlags {
         if self.features.writes_back {
-            let is_checked =
+            let may_refuse =
                 flags.acc_mode() != OpenAccMode::O_RDONLY && may_refuse_writes(&self.client, inode, existing);
-            let wanted = if is_checked { Caching::Direct } else { Caching::Cached };
-            // A direct read would miss another handle's dirty pages behind its range, and report the end of the file.
+            let wanted = if may_refuse { Caching::Direct } else { Caching::Cached };
+            // All writable handles of a file use the caching of the first. If they were mixed, a direct read would miss
+            // another handle's dirty pages beyond its range, and report the end of the file.
             return match self.sparse_files().add_page_writer(inode, flags.acc_mode(), wanted) {
                 Caching::Direct => FopenFlags::FOPEN_DIRECT_IO,
                 Caching::Cached => FopenFlags::empty(),
@@ -317,6 +322,7 @@ impl FuseFs {
             Err(error) if kind == WriteKind::WriteBack => {
                 self.unreported.keep(Scope::Cell(self.client.cell()), error.clone())
             }
+            // The kernel does not extend its file for a failed write, so its length may be lower than recorded.
             Err(_) => self.kernel.state(inode).length.doubt(),
             Ok(()) => {}
         }

@@ -45,6 +45,7 @@ pub(crate) struct LockRequest {
     pub(crate) thread: u32,
     pub(crate) handle: FileHandle,
     pub(crate) owner: LockOwner,
+    /// The first and the last byte.
     pub(crate) range: (u64, u64),
     pub(crate) typ: LockType,
     pub(crate) pid: u32,
@@ -170,6 +171,7 @@ impl LockUsers {
             self.check_descriptors(inode, None);
         }
         let files = self.files.lock();
+        // These handles may have been closed for the last time without this process knowing yet.
         let mut uncertain = files
             .get(&inode)
             .into_iter()
@@ -216,6 +218,7 @@ impl LockUsers {
             None => Vec::new(),
         };
         let skips_flush = file.skips_flush.load(Ordering::Relaxed);
+        // The call's own descriptor needs watching only if this handle gets no `FLUSH`.
         let descriptor = if skips_flush { descriptor } else { None };
         let closes_silently = skips_flush && descriptor.is_none();
         // The mutex orders the call with the closes of other threads.
@@ -257,7 +260,8 @@ impl LockUsers {
 
     /// Releases an owner's locks on a file because it has closed a descriptor, and then calls `done`.
     fn close(&self, files: &mut Files, inode: InodeId, owner: LockOwner, done: Done) {
-        // Another thread of the process may be about to get a lock, which the next close must release.
+        // Another thread of the process may be about to get a lock, which the next close must release. The owner's
+        // entries then stay, without their watched descriptors.
         if self.service.inspect(|locks| locks.may_hold_later(inode, owner)) {
             let uses = files.get_mut(&inode).into_iter().flatten();
             for usage in uses.filter(|usage| usage.owner == owner) {
@@ -278,7 +282,8 @@ impl LockUsers {
         let Some(uses) = files.get(&inode) else { return };
         let has_other =
             |owner| uses.iter().any(|lock_use| lock_use.owner == owner && lock_use.handle != handle);
-        // A watched descriptor is one of a process, whose locks end with any close.
+        // Only the POSIX locks of a process have a watched descriptor. They end with any close of the file, even if the
+        // owner has used other handles too.
         let ends = |lock_use: &&LockHandle| {
             lock_use.handle == handle && (lock_use.descriptor.is_some() || !has_other(lock_use.owner))
         };

@@ -1,6 +1,8 @@
 //! Refuses the truncation with which the kernel rolls back a failed direct write (docs/design/fuse.md).
 //!
-//! The kernel truncates to its own length, which another mount may have outdated.
+//! When a direct write beyond the end of a file fails, the kernel truncates the file back to the length that it has
+//! cached. If another mount has appended since, this *rollback* would destroy that data. To *raise* the length is to
+//! bring the kernel's cached length up to the true one.
 
 use std::collections::HashMap;
 
@@ -115,6 +117,7 @@ impl RollbackGuard<'_> {
         let mut state = self.kernel.state(attr.inode);
         state.length.drop_assumption();
         if pages == Pages::Right && state.length.old_end(attr.size).is_some() {
+            // The pages are current, but the kernel's file may end below the true size.
             Pages::Unknown
         } else {
             pages
@@ -126,6 +129,8 @@ impl RollbackGuard<'_> {
         let changes = foreign_changes(file);
         let size = file.inode.lock().file.size();
         let is_raised = self.kernel.state(file.inode()).length.old_end(size).is_none();
+        // The kernel has the true length of a new file, for which `at_open` is `None`. An existing file must still have
+        // the size that the open found. Then a raised length suffices, and without `O_DIRECT` so do current pages.
         let is_current = file.at_open().is_none_or(|(attr, pages)| {
             attr.size == size && (pages == Pages::Right && !is_direct(flags) || is_raised)
         });
@@ -174,7 +179,8 @@ impl RollbackGuard<'_> {
         }
     }
 
-    /// Covers a write whose buffer has faulted, which sends no request. Its rollback names the kernel's length.
+    /// Decides when no failed write is known. A write that faults on the program's buffer fails without any request, so
+    /// the only sign of its rollback is a truncation to the kernel's own length.
     fn classify_by_length(&self, handle: FileHandle, file: &OpenFile, length: u64) -> Result<Truncation> {
         let inode = file.inode();
         let history = self.writers.history(handle);
@@ -189,6 +195,7 @@ impl RollbackGuard<'_> {
         if attrs.past_own_change(inode, || attrs.fetch_attr(inode))?.size <= length {
             Ok(Truncation::OnlyExtend)
         } else if history.foreign_changes == Some(foreign_changes(file)) {
+            // No other mount has changed the file since the kernel had its true length, so this cuts no foreign data.
             Ok(Truncation::Apply)
         } else {
             Err(self.refuse_until_raised(handle))

@@ -110,12 +110,14 @@ impl SparseFiles<'_> {
     pub(crate) fn blocks(&self, attr: &Attributes) -> u64 {
         let was_read =
             || self.client.inodes.get(attr.inode).is_some_and(|open| open.was_read.load(Ordering::Relaxed));
+        // Only a file with a page writer can have dirty pages. Unless the kernel caches writes, they come from a
+        // mapping, so the file must also have some length, and a page of it must have been read.
         let may_be_dirty = attr.blocks() == 0
             && attr.kind == FileKind::File
             && (self.writes_back || attr.size > 0)
             && self.has_page_writer(attr.inode)
             && (self.writes_back || was_read());
-        attr.blocks().max(may_be_dirty.into())
+        if may_be_dirty { 1 } else { attr.blocks() }
     }
 
     /// Called after a flush. Invalidates the kernel's `st_blocks` of a sparse file, which may be an estimate.
@@ -180,6 +182,7 @@ impl SparseFiles<'_> {
             Some(data) if data == offset => Ok(Some(data)),
             // Only a kernel that caches writes has data beyond the size that is known here.
             None if !self.writes_back && offset >= size_of_file(file) => Ok(None),
+            // The kernel writes dirty pages back before it drops them, so the second search finds their data.
             data => {
                 self.kernel.invalidate_pages(file.inode(), offset..data.unwrap_or(u64::MAX));
                 self.client.seek_data(file, offset)
@@ -193,7 +196,8 @@ impl SparseFiles<'_> {
         for _ in 0..FALSE_HOLES_MAX {
             let hole = self.client.seek_hole(file, offset)?;
             let start = hole.unwrap_or(offset);
-            if self.seek_data_in_pages(file, start)? != Some(start) {
+            let is_filled = self.seek_data_in_pages(file, start)? == Some(start);
+            if !is_filled {
                 return self.client.seek_hole(file, offset);
             }
         }

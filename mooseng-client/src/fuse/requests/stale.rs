@@ -1,6 +1,8 @@
-//! Tracks threads that received `ESTALE`. The kernel may have used a cached dentry; it looks the name up again and
-//! retries once. The object it then has existed when the program asked, or is already open (`/proc/self/fd`), so it is
-//! accepted even if it has no links.
+//! Tracks threads that received `ESTALE`.
+//!
+//! The mount returns that error when the kernel may have reached a removed object through a cached name. The kernel
+//! then looks the name up again and repeats the call once: the *retry*. The object that the retry reaches either
+//! existed when the program asked, or is already open (`/proc/self/fd`). So it is accepted even if it has no links.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -145,6 +147,7 @@ impl StaleRetries {
         match self.0.lock().get(&thread)?.found {
             Some(found) if found.inode == inode => Some(RetryPath::ByName(found)),
             _ if thread == 0 => Some(RetryPath::Unknown),
+            // The retry has found another object, so this request belongs to a different call.
             Some(_) => None,
             None => Some(RetryPath::Directly),
         }

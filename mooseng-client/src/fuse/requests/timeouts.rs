@@ -92,7 +92,8 @@ impl CachePolicy<'_> {
         self.client.meta_cache.kernel_lease(attr, name)
     }
 
-    /// Limits the time for which the kernel keeps attributes.
+    /// Returns `ttl`, or zero on a backup mount. There only `GETATTR` and `STATX` report the original inode numbers, so
+    /// the kernel must ask for each `stat`.
     pub(crate) fn attribute_timeout(&self, ttl: Duration) -> Duration {
         if self.is_backup { Duration::ZERO } else { ttl }
     }
@@ -106,6 +107,7 @@ impl CachePolicy<'_> {
     /// Whether the kernel may cache the names in a directory. A cached name is resolved without a request, so the
     /// anonymous identity must be known to have search permission. Never waits.
     pub(crate) fn may_cache_names(&self, directory: InodeId) -> bool {
+        // If nothing is squashed and the kernel checks permissions itself, that check also covers cached names.
         let is_squashed = |squash| squash != Squash::None || !self.features.kernel_checks;
         let Some(export) = self.client.export().filter(|export| is_squashed(export.squash)) else {
             return true;
@@ -116,8 +118,8 @@ impl CachePolicy<'_> {
         let acl = cache.acl(directory, AclKind::Access, now).map(|acl| Acl::clone(&acl).with_mode(attr.mode));
         let anonymous = Actor::One(Accessor { uid: export.anon_uid, groups: &[export.anon_gid] });
         // If the directory has an ACL that is not cached, the permission is unknown.
-        acl.is_some() == attr.flags().has(InodeFlags::ACCESS_ACL)
-            && anonymous.permits(&attr, acl.as_ref(), SEARCH)
+        let is_acl_known = acl.is_some() == attr.flags().has(InodeFlags::ACCESS_ACL);
+        is_acl_known && anonymous.permits(&attr, acl.as_ref(), SEARCH)
     }
 
     /// Ends the kernel's lease on a directory's names if it may no longer cache them: after a change of the directory's

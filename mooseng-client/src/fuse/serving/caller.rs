@@ -1,6 +1,7 @@
 //! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`).
 //!
-//! A read can wait for the mount itself. Only a request's own handler and the monitor's inspections may call these.
+//! Reading `/proc` can block until this mount has answered a request. So only a request's own handler and the
+//! monitor's inspections may call these functions.
 
 use std::fs;
 use std::sync::LazyLock;
@@ -50,6 +51,7 @@ pub(crate) fn is_killed(thread: u32) -> bool {
 /// into `SIGKILL` only if it dumps no core and no other signal is pending.
 fn has_fatal_signal(status: &str) -> bool {
     let of = |name| mask(status, name).unwrap_or(0);
+    // The thread survives the signals that it blocks, ignores or catches, and those whose default action is not fatal.
     let survived = of("SigBlk:") | of("SigIgn:") | of("SigCgt:") | IGNORED_BY_DEFAULT | STOPPING;
     // A debugger may discard any other signal.
     let fatal = if of("TracerPid:") == 0 { !survived } else { bit(libc::SIGKILL) };
@@ -63,7 +65,7 @@ pub(crate) fn is_signalled(thread: u32) -> bool {
 
 fn has_effective_signal(status: &str) -> bool {
     let of = |name| mask(status, name).unwrap_or(0);
-    let ignored = of("SigIgn:") | IGNORED_BY_DEFAULT & !of("SigCgt:");
+    let ignored = of("SigIgn:") | (IGNORED_BY_DEFAULT & !of("SigCgt:"));
     pending(status).is_none_or(|pending| pending & !of("SigBlk:") & !ignored != 0)
 }
 
@@ -139,9 +141,11 @@ fn has_mount_below(table: &str, name: &str) -> bool {
             .nth(1)
             .is_some_and(|file_system| file_system.starts_with("fuse"))
     };
+    // The table has these characters as octal escapes.
     let escaped =
         name.replace('\\', r"\134").replace(' ', r"\040").replace('\t', r"\011").replace('\n', r"\012");
     mounts.iter().filter(is_fuse).any(|outer| {
+        // These are the mounts whose parent is the FUSE mount, and then their paths relative to its mount point.
         let inner = mounts.iter().filter(|mount| mount.get(1) == outer.first());
         let mut paths = inner.filter_map(|mount| mount.get(4)?.strip_prefix(outer.get(4)?));
         paths.any(|path| path.split('/').any(|component| component == escaped))

@@ -12,7 +12,7 @@ use crate::pure::file::write::append;
 use crate::runtime::recording::Operation::{OnNames, Plain};
 use crate::runtime::throttle::{AfterWait, Throttle};
 
-/// The limits for which a request waits.
+/// The limits for which a request waits. The numbers are bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cost {
     Nothing,
@@ -34,13 +34,13 @@ impl Router {
     /// Returns the cost of a request that carries no data.
     pub(crate) fn cost_of(&self, request: &Request) -> Cost {
         match request.kind {
-            // Unmounting examines the root.
+            // `umount` asks for the attributes of the root, and must not wait for a limit.
             Kind::Query
                 if request.operation == Plain("getattr") && request.objects[0] == self.current_root().0 =>
             {
                 Cost::Nothing
             }
-            Kind::Query | Kind::Change if self.repeats_stale_call(request.thread) => Cost::Nothing,
+            Kind::Query | Kind::Change if self.take_retry_pass(request.thread) => Cost::Nothing,
             Kind::Query | Kind::Change => Cost::Requests,
             // Write-back is charged without waiting, so a sync waits until that debt is paid.
             Kind::Sync => Cost::WriteAndRequests(0),
@@ -52,7 +52,7 @@ impl Router {
     /// Whether the kernel is repeating a call that has met a replaced file. If so, this spends one of the retry's
     /// exemptions from the limits. The kernel repeats a call only once, and would report `ESTALE` if the file were
     /// replaced again during a wait.
-    fn repeats_stale_call(&self, thread: u32) -> bool {
+    fn take_retry_pass(&self, thread: u32) -> bool {
         if !self.throttle().is_limited() {
             return false;
         }
@@ -119,11 +119,13 @@ impl Router {
         if self.may_block_retry(request) {
             return Ok(AfterWait::Overtake);
         }
-        // The kernel holds locks for the request, and another client may be waiting for those.
+        // The kernel holds locks for the request, which can hold up an invalidation that another client waits for. The
+        // request goes on waiting only if it holds up none.
         if !self.kernel.pending.is_held_up_by(&request.objects) {
             return Ok(AfterWait::Wait);
         }
-        // The kernel then asks only for the page that the program needs, so that little passes the limit.
+        // Read-ahead fails instead of passing. The kernel then asks only for the page that the program needs, so that
+        // little passes the limit.
         call.refuse_read_ahead()?;
         Ok(AfterWait::Overtake)
     }

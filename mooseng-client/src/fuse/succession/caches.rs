@@ -23,7 +23,9 @@ use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
 /// How long to wait for names and pages. A program may hold their locks until this process answers it.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// The files that have lost data on an exclusive mount. Its kernel accepts a shorter length only for a new generation.
+/// The files that have lost dirty data with an earlier process of an exclusive mount, and so may have become shorter.
+/// The kernel of such a mount keeps its own length of a file. It accepts a shorter one only if the file comes with a
+/// new generation number, so each of these files is *renewed*: it gets one.
 #[derive(Debug)]
 pub(crate) struct Renewed(BTreeMap<InodeId, Renewal>);
 
@@ -45,7 +47,7 @@ impl Renewed {
             }
             _ => None,
         };
-        // In this order the latest renewal of a file replaces the others.
+        // The set sorts the renewals of a file by `by`, which grows with each process. The map keeps the last of them.
         let all: BTreeSet<_> = ledger.inherited(None).into_iter().filter_map(renewal).collect();
         Self(
             all.into_iter()
@@ -65,7 +67,7 @@ impl Renewed {
 }
 
 impl FuseFs {
-    /// Returns the generation by which the kernel knows an object.
+    /// Returns an object's generation for a reply to the kernel, and records that a renewed one has been sent.
     pub(crate) fn generation(&self, attr: &Attributes) -> Generation {
         let by = self.succession.renewed.0.get(&attr.inode).map_or(0, |renewal| {
             renewal.is_sent.store(true, Ordering::Relaxed);
@@ -95,7 +97,7 @@ pub(crate) fn invalidate_inherited(
     let file = |record| if let Record::Handle(handle) = record { Some(handle.inode) } else { None };
     let open: BTreeSet<InodeId> = ledger.inherited(None).into_iter().filter_map(file).collect();
     let objects: BTreeSet<InodeId> =
-        entries.iter().map(|entry| InodeId::from_raw(entry.0)).chain(open.iter().copied()).collect();
+        entries.iter().map(|(inode, _)| InodeId::from_raw(*inode)).chain(open.iter().copied()).collect();
     for object in &objects {
         kernel.invalidate_own_change(*object);
     }

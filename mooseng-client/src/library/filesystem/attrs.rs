@@ -44,14 +44,14 @@ impl FileSystem {
         ensure(wanted & !(READ | WRITE | SEARCH) == 0, libc::EINVAL)?;
         self.query("access", target.into(), move |fs, cell, object| {
             if wanted & WRITE != 0 {
+                // This fails if the client or the cell is read-only. No change follows, so the guard is not kept.
                 drop(cell.client.admission.writable()?);
                 object.flags().check_mutable().map_err(ClientError::from)?;
             }
             // Even root executes only a file that has an execute bit.
-            ensure(
-                wanted & SEARCH == 0 || object.kind == FileKind::Directory || object.mode & 0o111 != 0,
-                libc::EACCES,
-            )?;
+            if wanted & SEARCH != 0 && object.kind != FileKind::Directory {
+                ensure(object.mode & 0o111 != 0, libc::EACCES)?;
+            }
             Ok(cell.check_access_to(fs.ids(), object, wanted)?)
         })
     }

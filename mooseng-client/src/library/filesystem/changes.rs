@@ -28,7 +28,8 @@ impl Entry {
 
     /// Whether the change `id` of these objects must wait for this entry. Changes begin in the order of their arrival.
     fn blocks(&self, id: u64, objects: &[InodeId]) -> bool {
-        (self.is_exclusive && (self.is_running || self.id < id) || self.is_abandoned())
+        let is_ahead = self.is_exclusive && (self.is_running || self.id < id);
+        (is_ahead || self.is_abandoned())
             && self.id != id
             && self.objects.iter().any(|object| objects.contains(object))
     }
@@ -56,6 +57,7 @@ pub(super) struct Running<'a> {
 }
 
 impl Changes {
+    /// The object of a sync of the whole file system.
     pub(super) const NO_OBJECT: InodeId = InodeId::from_raw(0);
 
     /// Begins a change once its objects have no other. Fails if this call is abandoned.
@@ -121,7 +123,7 @@ impl Changes {
 }
 
 impl Running<'_> {
-    /// Adds objects to the change, unless another runs on them. Waiting here could deadlock.
+    /// Adds objects to the change. Returns `false` if another change runs on them, because waiting here could deadlock.
     pub(super) fn try_extend(&self, objects: &[InodeId]) -> bool {
         let entries = &mut self.changes.state.lock().entries;
         if entries.iter().any(|other| other.is_running && other.blocks(self.id, objects)) {

@@ -1,4 +1,7 @@
 //! What the views of a file system share: the namespace, its cells, and the threads for locks and limited calls.
+//!
+//! A *view* is a `FileSystem` value, with its own credentials and limits. A *limited* call has a deadline or can be
+//! cancelled.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -72,6 +75,7 @@ impl Connection {
         });
         let threads = Arc::clone(&connection.threads);
         let cells = Arc::clone(&connection.cells);
+        // No kernel caches pages here, so `start_locks` is told that no invalidation of them is ever deferred.
         connection.namespace.on_open(Box::new(move |client| {
             threads.spawn("revocations", client.lock_caches.start_locks(Box::new(|_| false)))
         }))?;
@@ -111,9 +115,10 @@ impl Connection {
         Ok(cell)
     }
 
-    /// Runs `change` in the cell of the inode `at`, unless the program is fenced or the call is abandoned. Other
-    /// changes are excluded from `objects`, and from the objects that the `removed` names refer to, which `change`
-    /// gets.
+    /// Runs `change` in the cell of the inode `at`, unless the program has lost a lock or the call is abandoned.
+    ///
+    /// Meanwhile no other change runs on `objects`, or on the objects that the `removed` names refer to. `change` gets
+    /// the latter as its second argument, without an entry for a name that does not exist.
     pub(super) fn change<T>(
         &self,
         program: Program,
@@ -208,7 +213,8 @@ pub(super) struct Owner(pub(super) Arc<Connection>);
 impl Drop for Owner {
     fn drop(&mut self) {
         if self.0.process.check().is_err() {
-            // Any destructor could write to the parent's sockets, or wait for its threads.
+            // This is a forked child, where any destructor could write to the parent's sockets, or wait for its
+            // threads. The leaked reference keeps the connection from being dropped.
             std::mem::forget(Arc::clone(&self.0));
         } else if self.0.begin_closing() {
             self.0.close_or_log();

@@ -72,10 +72,9 @@ impl Listing {
             let directory = self.directory;
             let page = fs.run("read_dir", move |fs| {
                 let client = &fs.connection.cell(directory)?.client;
-                Ok(client
-                    .dirs
-                    .insert_page(directory, client.dirs.page_cached(directory, cookie, PAGE, false)?)
-                    .0)
+                let fetched = client.dirs.page_cached(directory, cookie, PAGE, false)?;
+                let (page, _) = client.dirs.insert_page(directory, fetched);
+                Ok(page)
             })?;
             self.next = page.next_cookie();
             self.page = page.entries.into_iter();
@@ -181,6 +180,7 @@ fn remove_tree(
                 next = Some((listing.directory, name, entry.inode, entry.kind));
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            // The listing has ended, or another client has removed the directory.
             _ => {
                 unless_gone(fs.remove((*parent, name), true))?;
                 open.pop();

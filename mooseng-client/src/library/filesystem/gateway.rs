@@ -36,9 +36,13 @@ impl FileSystem {
         })
     }
 
-    /// Durably gives a name and an extended attribute to the synced, unnamed file `new`, or without one removes the
-    /// name. With `expected`, it fails with `EEXIST` unless the name still has that content, or for `Some(None)` is
-    /// still vacant.
+    /// Durably gives a name and an extended attribute to the synced, unnamed file `new`. Without `new`, it removes the
+    /// name.
+    ///
+    /// It fails with `EEXIST` unless the name is as `expected`:
+    /// - `None`: in any state.
+    /// - `Some(None)`: vacant.
+    /// - `Some(Some(metadata))`: that file, with the same content.
     pub fn replace(
         &self,
         name: &str,
@@ -54,14 +58,15 @@ impl FileSystem {
         self.walk("replace", move |walk| {
             let fs = walk.fs;
             let parent = Target::from("/").find(walk)?.inode;
-            // Changes need to exclude each other only if some may be made under a delegation. Otherwise `turns` is 0,
-            // which empties both slices below, so that nothing is locked.
-            let turns = usize::from(!fs.connection.namespace.config().name_delay().is_zero());
+            // Changes need to exclude each other only if some may be made under a delegation. Otherwise both slices
+            // below are empty, so that nothing is locked.
+            let may_delegate = !fs.connection.namespace.config().name_delay().is_zero();
+            let locked_count = usize::from(may_delegate);
             Ok(fs.connection.change(
                 fs.credentials.program(),
                 parent,
-                &[parent][..turns],
-                &[(parent, &name)][..turns],
+                &[parent][..locked_count],
+                &[(parent, &name)][..locked_count],
                 |cell, _| cell.replace(fs.ids(), (parent, &name), &replacement),
             )?)
         })

@@ -75,6 +75,7 @@ impl Limits {
                 Ok(result) => return Ok(result),
                 Err(RecvTimeoutError::Timeout) => check()?,
                 Err(RecvTimeoutError::Disconnected) => {
+                    // The sender has ended without a result. `check` may know why, and otherwise the error is `EIO`.
                     return Err(check().map_or_else(Into::into, |()| os(libc::EIO)));
                 }
             }
@@ -108,6 +109,7 @@ impl FileSystem {
     ) -> io::Result<T> {
         self.connection.process.check()?;
         self.connection.check_open()?;
+        // This fails if the call is cancelled or past its deadline before it begins.
         self.limits.started().remaining()?;
         self.finish(name, call)
     }
@@ -127,11 +129,13 @@ impl FileSystem {
         }
         let token = Interrupt::default();
         let (sender, receiver) = sync_channel(0);
+        // The caller enforces the limits. The worker's view has none, and does not keep the connection open.
         let view = Self { limits: Limits::default(), _owner: None, ..self.clone() };
         let for_worker = token.clone();
         let job = move || {
             let result = for_worker.run(|| call(&view));
-            // The caller's view should be the last, so that dropping it joins this thread.
+            // Dropping the last view joins the workers, which a worker cannot do itself. So this view goes before the
+            // caller gets the result and can drop its own.
             drop(view);
             drop(sender.send(result));
         };

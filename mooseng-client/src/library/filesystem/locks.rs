@@ -139,22 +139,24 @@ impl File {
         let fs = self.fs.started();
         let id = unique_number();
         let for_call = std::sync::Arc::clone(handle);
-        // An abandoned write must end before the lock that covers it.
+        // `enter` waits for the file's abandoned calls: a write whose caller has given up must end before the lock that
+        // covers it does.
         fs.run_unpaced("lock", move |fs| {
             for_call.enter()?.prepare_lock(&fs.connection.namespace, lock.mode == LockMode::Exclusive);
             Ok(())
         })?;
-        handle.has_locked[usize::from(lock.owner.kind == KINDS[1])].store(true, Ordering::Release);
+        let index_in_kinds = usize::from(lock.owner.kind == KINDS[1]);
+        handle.has_locked[index_in_kinds].store(true, Ordering::Release);
         let answer = handle.start_call(id, fs.credentials.program(), call, lock);
-        let reached = match fs.limits.wait(&answer, || fs.connection.check_open()) {
+        let wait_error = match fs.limits.wait(&answer, || fs.connection.check_open()) {
             Ok(result) => return Ok(result?),
-            Err(reached) => reached,
+            Err(error) => error,
         };
         // The wait has ended without an answer, so the call is withdrawn. It may have got the lock meanwhile.
         handle.cell.client.locks.interrupt(id);
         match answer.recv_timeout(WITHDRAWAL) {
             Ok(Ok(found)) => Ok(found),
-            _ => Err(reached),
+            _ => Err(wait_error),
         }
     }
 }

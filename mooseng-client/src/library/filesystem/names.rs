@@ -89,12 +89,12 @@ impl FileSystem {
             let fs = walk.fs;
             let source = original.find(walk)?;
             let place = walk.resolve(&link, LastLink::Keep)?;
-            let name = place.vacant(FileKind::File)?;
-            check_same_cell(source.inode.cell(), name.0.cell())?;
+            let name @ (parent, _) = place.vacant(FileKind::File)?;
+            check_same_cell(source.inode.cell(), parent.cell())?;
             // A source that has vanished since the walk causes a retry, but one that had no name even then is an error.
             let is_deleted = source.nlink == 0 && !source.flags().has(InodeFlags::LINKABLE);
             let linked =
-                fs.change([source.inode, name.0], |cell| cell.link(fs.ids(), source.inode, name).map(drop));
+                fs.change([source.inode, parent], |cell| cell.link(fs.ids(), source.inode, name).map(drop));
             linked.map_err(|error| if is_deleted { error.into() } else { stale_if_gone(error) })
         })
     }
@@ -142,13 +142,14 @@ impl FileSystem {
             let from = walk.resolve(&from, LastLink::Keep)?;
             let to = walk.resolve(&to, LastLink::Keep)?;
             check_same_cell(from.directory.inode.cell(), to.directory.inode.cell())?;
-            let old = from.named(libc::EBUSY)?;
-            let new = to.named(if mode == RenameMode::NoReplace { libc::EEXIST } else { libc::EBUSY })?;
+            let old @ (old_parent, _) = from.named(libc::EBUSY)?;
+            let new @ (new_parent, _) =
+                to.named(if mode == RenameMode::NoReplace { libc::EEXIST } else { libc::EBUSY })?;
             check_rename(&from, &to, mode)?;
             Ok(fs.connection.change(
                 fs.credentials.program(),
-                old.0,
-                &[old.0, new.0],
+                old_parent,
+                &[old_parent, new_parent],
                 &[old, new],
                 |cell, named| match named {
                     // As in `rename(2)`, nothing happens if both names refer to the same object.
@@ -165,6 +166,7 @@ fn check_rename(from: &Place, to: &Place, mode: RenameMode) -> io::Result<()> {
     let source = from.existing()?;
     match mode {
         RenameMode::NoReplace if to.object.is_some() => return Err(os(libc::EEXIST)),
+        // An exchange fails unless both objects exist.
         RenameMode::Exchange => to.existing().map(drop)?,
         _ => ensure(!to.has_trailing_slash || source.kind == FileKind::Directory, libc::ENOTDIR)?,
     }
@@ -178,7 +180,7 @@ fn make_node(fs: &FileSystem, path: &Path, node: NewNode, umask: u16) -> io::Res
     fs.walk("create_node", move |walk| {
         let fs = walk.fs;
         let place = walk.resolve(&path, LastLink::Keep)?;
-        let name = place.vacant(node.kind)?;
-        Ok(fs.change([name.0; 2], |cell| cell.make(fs.ids(), name, node.clone(), umask).map(drop))?)
+        let name @ (parent, _) = place.vacant(node.kind)?;
+        Ok(fs.change([parent; 2], |cell| cell.make(fs.ids(), name, node.clone(), umask).map(drop))?)
     })
 }

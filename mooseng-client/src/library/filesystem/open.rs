@@ -106,12 +106,15 @@ impl FileSystem {
             let is_exclusive = how.has(libc::O_EXCL);
             let place = walk.resolve(&path, if is_exclusive { LastLink::Keep } else { fs.last_link() })?;
             let creates = is_exclusive || how.has(libc::O_CREAT);
-            ensure(!creates || !place.has_trailing_slash, libc::EISDIR)?;
-            if !is_exclusive && (!creates || place.object.is_some()) {
+            if creates {
+                ensure(!place.has_trailing_slash, libc::EISDIR)?;
+            }
+            let needs_new_file = is_exclusive || (creates && place.object.is_none());
+            if !needs_new_file {
                 return open_existing(walk, &place, &place.existing()?, how).map_err(stale_if_gone);
             }
-            let name = place.vacant(FileKind::File)?;
-            Ok(fs.change([name.0; 2], |cell| {
+            let name @ (parent, _) = place.vacant(FileKind::File)?;
+            Ok(fs.change([parent; 2], |cell| {
                 let (_, file) = cell.create(fs.ids(), name, node.clone(), fs.credentials.umask, how)?;
                 Ok(Handle::new(fs, cell, file, how))
             })?)
@@ -125,6 +128,7 @@ impl FileSystem {
         self.create_unnamed_as(directory.as_ref(), mode, 0)
     }
 
+    /// Like `create_unnamed`. `rdev` is 0, or `quota::PREPAID` for a file that no quota refuses.
     pub(super) fn create_unnamed_as(&self, directory: &Path, mode: u16, rdev: u32) -> io::Result<File> {
         let handle = self.query("create_unnamed", directory.into(), move |fs, _, directory| {
             ensure(directory.kind == FileKind::Directory, libc::ENOTDIR)?;
@@ -152,13 +156,18 @@ fn open_existing(
     let ids = fs.ids();
     let cell = fs.connection.cell(inode)?;
     ensure(object.kind != FileKind::Symlink, libc::ELOOP)?;
-    ensure(object.kind != FileKind::Directory || !creates && !how.writes(), libc::EISDIR)?;
-    ensure(!creates || !is_protected(place, object, ids.uid), libc::EACCES)?;
+    if creates || how.writes() {
+        ensure(object.kind != FileKind::Directory, libc::EISDIR)?;
+    }
+    if creates {
+        ensure(!is_protected(place, object, ids.uid), libc::EACCES)?;
+    }
     if object.kind != FileKind::File {
         cell.check_access_to(ids, object, how.wanted())?;
         return Err(os(if object.kind == FileKind::Directory { libc::EISDIR } else { libc::ENXIO }));
     }
-    let admitted = how.writes().then(|| cell.client.admission.writable()).transpose()?;
+    let admitted = if how.writes() { Some(cell.client.admission.writable()?) } else { None };
+    // `open_named` fails with `ESTALE` for a file without links, which causes a retry. The retry accepts such a file.
     let open =
         || if walk.is_retry { cell.client.open(inode) } else { cell.client.open_named(inode, !how.writes()) };
     let handle = Handle::new(fs, &cell, cell.open(ids, inode, how, open)?, how);

@@ -136,11 +136,13 @@ impl FileSystem {
         call: impl Fn(Walk<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         self.run(name, move |fs| {
-            let is_stale = |error: &io::Error| error.raw_os_error() == Some(libc::ESTALE);
-            let mut results = (0..TRIES).map(|number| call(Walk { fs, is_retry: number > 0 }));
-            results
-                .find(|result| !result.as_ref().is_err_and(is_stale))
-                .unwrap_or_else(|| Err(os(libc::ESTALE)))
+            for number in 0..TRIES {
+                match call(Walk { fs, is_retry: number > 0 }) {
+                    Err(error) if error.raw_os_error() == Some(libc::ESTALE) => {}
+                    result => return result,
+                }
+            }
+            Err(os(libc::ESTALE))
         })
     }
 
@@ -173,6 +175,7 @@ impl Walk<'_> {
         let ended = changes.abandoned_ends();
         let place = self.follow(path, last_link)?;
         changes.await_abandoned(|changed| place.object.is_some_and(|object| object.inode == changed))?;
+        // An abandoned call that has ended meanwhile may have changed the path, which is then followed again.
         if changes.abandoned_ends() == ended { Ok(place) } else { self.follow(path, last_link) }
     }
 
@@ -223,7 +226,8 @@ impl Walk<'_> {
                 }
                 object if is_last => return Ok(Place { name: Some(name), object, ..place }),
                 Some(next) if next.kind == FileKind::Directory => {
-                    place.ancestors.push((std::mem::replace(&mut place.directory, next), name));
+                    place.ancestors.push((place.directory, name));
+                    place.directory = next;
                 }
                 Some(_) => return Err(os(libc::ENOTDIR)),
                 None => return Err(os(libc::ENOENT)),
@@ -247,12 +251,13 @@ impl Walk<'_> {
     fn check_search(self, directory: &Attributes) -> Result<()> {
         let ids = self.fs.ids();
         let connection = &self.fs.connection;
-        let from_map = connection
+        // The cell map can only permit the search. A refusal must come from the leader.
+        let map_permits = connection
             .namespace
             .map()
             .directory(directory.inode)
             .is_some_and(|pinned| ids.may_search(pinned));
-        self.leader_or_map(from_map.then_some(()), || {
+        self.leader_or_map(map_permits.then_some(()), || {
             connection.cell(directory.inode)?.check_access_to(ids, directory, SEARCH)
         })
     }
@@ -286,6 +291,7 @@ impl Walk<'_> {
     }
 
     /// Asks the leader. While the root cell has none, the cell map answers, so that paths still lead to the other cells.
+    /// `from_map` is the map's answer. It has one only for the *pinned* directories, those on the way to a junction.
     fn leader_or_map<T>(self, from_map: Option<T>, ask: impl Fn() -> Result<T>) -> Result<T> {
         let connection = &self.fs.connection;
         let Some(from_map) = from_map else { return ask() };

@@ -97,6 +97,7 @@ impl Clients {
             state.hook.as_ref().map_or(Ok(()), |hook| hook(&client)).map_err(no_thread)
         };
         if let Err(error) = prepared {
+            // No caller has used this client, so an error of its close can report no loss.
             drop(state);
             client.stale_pages.stop();
             drop(client.close());
@@ -114,6 +115,7 @@ fn add_failures((lapses, lost): (u64, u64), client: &Arc<Client>) -> (u64, u64) 
     (lapses + client.masters.lapses(), lost + client.masters.sessions_lost())
 }
 
+/// Whether the map lists this address among the cell's masters.
 fn lists(cell: &Cell, address: &str) -> bool {
     cell.masters.iter().any(|master| master.address == address)
 }
@@ -122,7 +124,8 @@ fn lists(cell: &Cell, address: &str) -> bool {
 /// map lacks) should be tried too. Otherwise they would only double the connections.
 fn needs_aliases(client: &Client, cell: &Cell) -> bool {
     let masters = &client.masters;
-    !lists(cell, &masters.leader().0)
+    let (leader, _) = masters.leader();
+    !lists(cell, &leader)
         || masters.longest_wait() >= ALIASES_AFTER
         || masters.leader_silence() > masters.session().timeout / 2
 }
@@ -193,6 +196,7 @@ impl Namespace {
 
     fn open_since(&self, cell: CellId, begun: Duration, time_limit: Duration) -> Result<Arc<Client>> {
         loop {
+            // The root cell is opened through the configured masters, so it needs no description from the map.
             let described =
                 if cell == CellId::ROOT { None } else { Some(self.find(|map| map.cell(cell).cloned())?) };
             let mut state = self.clients.state.lock();

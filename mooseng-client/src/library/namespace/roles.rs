@@ -1,4 +1,7 @@
 //! Passes the roles in the cell map on to the clients, and starts their flush before a switch.
+//!
+//! A cell's *role* is that of the primary at its junction, or of a mirror. A *switch* moves the primary's role to
+//! another cell. Each client learns its cell's role through its `CellLink`.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
@@ -87,7 +90,7 @@ impl Namespace {
     fn refresh_roles(&self) {
         let now = millis(self.clock().monotonic());
         if now.saturating_sub(self.roles.refreshed_ms.load(Ordering::Acquire)) >= REFRESH_INTERVAL_MS {
-            // After a timeout, the known map applies.
+            // The first answer of any master suffices. After an error or a timeout, the known map applies.
             drop(interrupt::within(REFRESH_TIMEOUT, || self.reader.refresh(|_| true)));
             // A reading counts only once it has ended. A concurrent call would otherwise be refused by the old map.
             self.roles.refreshed_ms.fetch_max(now, Ordering::Release);
@@ -111,6 +114,7 @@ impl Namespace {
             };
             if let Err(error) = self.threads.spawn("flush-cell", flush) {
                 tracing::warn!(%error, "failed to start a thread for the flush before a switch; retrying");
+                // A flush that ends without an outcome is due again.
                 client.masters.cell().gate.end_flush(None);
             }
         }

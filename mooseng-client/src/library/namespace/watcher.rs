@@ -1,4 +1,4 @@
-//! The background threads of a namespace: one follows the cell map, and others open cells.
+//! The background threads of a namespace: one reads the cell map periodically, and others open cells.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -86,6 +86,7 @@ impl Namespace {
         if self.open_client(cell).is_some() {
             return Ok(());
         }
+        // The attempt's error is dropped, so the cell may still be closed when this returns `Ok`.
         self.open_soon(cell, |namespace, _, cell| {
             drop(namespace.upgrade().map(|namespace| namespace.client(cell)))
         });
@@ -139,15 +140,17 @@ fn follow_map(namespace: &Weak<Namespace>, watcher: &Watcher) {
         // Without cells, the map is read only on request, or while the root cell does not answer: the first cell may
         // have been created while this client was idle, and be usable without the root cell.
         let is_stalled = |root: Arc<Client>| root.masters.longest_wait() >= MAP_INTERVAL;
-        if !is_due
-            && !namespace.map().has_cells()
-            && !namespace.open_client(CellId::ROOT).is_some_and(is_stalled)
-        {
+        let must_read = is_due
+            || namespace.map().has_cells()
+            || namespace.open_client(CellId::ROOT).is_some_and(is_stalled);
+        if !must_read {
             continue;
         }
         let is_outage = namespace.map().has_silent_primary(namespace.clock().monotonic());
         let every = if is_outage { SURVEY_IN_OUTAGE_EVERY } else { SURVEY_EVERY };
-        let suffices = |map: &CellMap| map.has_cells() && round % every != 0;
+        // In a survey no answer suffices, so all masters are asked. If none answers, the known map stays in use.
+        let is_survey = round % every == 0;
+        let suffices = |map: &CellMap| map.has_cells() && !is_survey;
         drop(interrupt::within(ANSWER_WAIT, || namespace.reader.refresh(suffices)));
         round += 1;
         namespace.update_links();
@@ -162,6 +165,7 @@ fn follow_map(namespace: &Weak<Namespace>, watcher: &Watcher) {
     }
 }
 
+/// Tries to open a cell until it is open or removed, or the namespace fails or closes.
 fn keep_opening(namespace: &Weak<Namespace>, watcher: &Watcher, cell: CellId) {
     while let Some(namespace) = namespace.upgrade().filter(|namespace| !namespace.clients.is_closing()) {
         let Err(error) = namespace.open(cell, Duration::MAX) else { return };

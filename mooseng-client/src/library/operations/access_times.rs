@@ -87,7 +87,12 @@ impl AccessTimeWriter {
     /// Starts a write-back of access times if one is due.
     pub(super) fn send_soon(self: &Arc<Self>, now: Duration) {
         let Some(relatime) = &self.relatime else { return };
-        if !relatime.times.lock().take_due(now) || relatime.is_sending.swap(true, Ordering::AcqRel) {
+        let is_due = relatime.times.lock().take_due(now);
+        if !is_due {
+            return;
+        }
+        let was_sending = relatime.is_sending.swap(true, Ordering::AcqRel);
+        if was_sending {
             return;
         }
         let this = Arc::clone(self);
@@ -106,11 +111,9 @@ impl AccessTimeWriter {
 
     /// Sends the access times for a sync. In an outage they stay queued, so that a mount which has only read can stop.
     pub(super) fn save(self: &Arc<Self>) -> Result<()> {
-        if self
-            .relatime
-            .as_ref()
-            .is_none_or(|relatime| relatime.times.lock().batch(InodeId::from_raw(0), 1).is_empty())
-        {
+        let Some(relatime) = &self.relatime else { return Ok(()) };
+        let is_all_sent = relatime.times.lock().batch(InodeId::from_raw(0), 1).is_empty();
+        if is_all_sent {
             return Ok(());
         }
         // A thread that has sent a change waits for its reply, however long that takes. Another thread therefore sends
@@ -126,6 +129,7 @@ impl AccessTimeWriter {
                 Err(RecvTimeoutError::Timeout) if self.masters.leader_silence() < LEADER_WAIT => {
                     self.masters.check_wait()?
                 }
+                // The leader is silent, or denies this client. The times stay queued, and the sync succeeds.
                 Err(_) | Ok(Err(ClientError::Denied { .. })) => return Ok(()),
                 Ok(sent) => return sent,
             }
@@ -142,15 +146,11 @@ impl AccessTimeWriter {
             from = InodeId::from_raw(last.raw() + 1);
             let sent = self.masters.namespace().set_access_times(&batch);
             self.meta_cache.invalidate(batch.iter().map(|(inode, _)| *inode));
+            // After these refusals the cell cannot store the times, so they are dropped as if it had.
+            let refusals = [FsError::NotSupported, FsError::ReadOnly, FsError::Stale];
             match sent {
-                Err(error)
-                    if ![FsError::NotSupported, FsError::ReadOnly, FsError::Stale]
-                        .iter()
-                        .any(|refusal| error.is(*refusal)) =>
-                {
-                    return Err(error);
-                }
-                _ => {}
+                Err(error) if refusals.iter().any(|refusal| error.is(*refusal)) => {}
+                sent => sent?,
             }
             for (inode, access) in batch {
                 // An open file would otherwise keep its old time, and count the next read as the first.

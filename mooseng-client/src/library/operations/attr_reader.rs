@@ -138,11 +138,15 @@ impl AttrReader {
                 tracing::debug!(inode = %inode.id, %error, "revalidation failed; reading with the cached state")
             }
         }
+        // The caller goes on to read or write, after which the kernel may have pages of the file again.
         self.inodes.opens().gets_pages_as_of(inode.id, changes);
         result.map(drop).map_err(|error| error.stale_in_snapshot(inode.id))
     }
 
     /// Runs `refresh`, which fetches a file's attributes, so that no local change in flight hides another client's change.
+    ///
+    /// While its own change awaits a reply, a file sets aside attributes that could result from that change. So this
+    /// first waits for such a change, and repeats `refresh` if another one was in flight afterwards.
     pub(crate) fn past_own_change<T>(&self, inode: InodeId, refresh: impl Fn() -> Result<T>) -> Result<T> {
         let is_changed = self.inodes.opens().changes(inode).is_some();
         if !is_changed {
@@ -151,7 +155,8 @@ impl AttrReader {
         let Some(loaded) = self.inodes.get(inode) else { return refresh() };
         self.await_own_change(&loaded)?;
         let refreshed = refresh()?;
-        if self.await_own_change(&loaded)? { refresh() } else { Ok(refreshed) }
+        let had_own_change = self.await_own_change(&loaded)?;
+        if had_own_change { refresh() } else { Ok(refreshed) }
     }
 
     /// Waits for a local change that may hide another client's. Returns whether there was one.

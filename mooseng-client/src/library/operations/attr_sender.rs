@@ -1,4 +1,6 @@
-//! The last step of an attribute change, which needs no flush of data.
+//! Sends an attribute change, once the caller has flushed any data that must precede it.
+//!
+//! The changes of a new file's attributes may be *deferred*: they wait in its `Inode`, to be sent with its content.
 
 use std::sync::Arc;
 
@@ -108,6 +110,8 @@ impl AttrSender {
         if change.size.is_some() || self.inodes.get(inode).is_some() || !self.admission.may_defer_changes() {
             return Ok(None);
         }
+        // The queue returns `None` if it cannot take the change, as without a delegation. This then requests one, and
+        // tries once more.
         match self.masters.op_queue().set(inode, change) {
             None if self.request_delegation(inode)? => Ok(self.masters.op_queue().set(inode, change)),
             changed => Ok(changed),

@@ -90,7 +90,8 @@ impl AttrWriter {
             }
             return Ok(attr);
         };
-        if self.waits_for_content(&loaded, change)? {
+        let is_deferred = self.defer_or_flush(&loaded, change)?;
+        if is_deferred {
             return loaded.lock().visible().ok_or_else(|| FsError::Stale.into());
         }
         if let Some(size) = change.size {
@@ -117,7 +118,9 @@ impl AttrWriter {
     /// cache. A file that is known to have none costs no request.
     pub(crate) fn remove_capabilities_on_write(&self, file: &Inode) -> Result<()> {
         let is_changed_elsewhere = self.inodes.opens().written(file.id);
-        if !file.may_be_capable.swap(false, Ordering::AcqRel) && !is_changed_elsewhere {
+        let may_be_capable = file.may_be_capable.swap(false, Ordering::AcqRel);
+        let must_check = may_be_capable || is_changed_elsewhere;
+        if !must_check {
             return Ok(());
         }
         // After a failure the next write must try again, or changed content would keep its privileges.
@@ -134,9 +137,9 @@ impl AttrWriter {
         }
     }
 
-    /// Whether a new file's attribute change is deferred to be sent with its content. If not, deferred changes are
-    /// flushed first.
-    fn waits_for_content(&self, loaded: &Arc<Inode>, change: SetAttr) -> Result<bool> {
+    /// Defers a new file's attribute change, to be sent with its content, and returns `true`. If the change cannot be
+    /// deferred, this flushes the earlier deferred ones and returns `false`.
+    fn defer_or_flush(&self, loaded: &Arc<Inode>, change: SetAttr) -> Result<bool> {
         let is_queued = self.dirty_files.is_ordered(loaded.id);
         let mut core = loaded.lock();
         let may_wait = core.file.attributes().is_some_and(|reply| match is_queued {
@@ -202,10 +205,12 @@ impl AttrWriter {
         attr.flags().check_unrestricted()?;
         let access = if kind == AclKind::Access { acl.as_ref() } else { None };
         let clears_set_gid = access.is_some() && attr.mode & SET_GID != 0 && !may_set_gid(&attr);
-        // `cp -a` and `mv` set the mode of every file through its ACL, which must cost no more than `chmod`.
+        // `cp -a` and `mv` set the mode of every file through a minimal ACL, one that says no more than a mode does.
+        // That must cost no more than `chmod`, so on an object without an ACL it becomes one.
         if !attr.flags().has(kind.flag()) {
             if let Some(minimal) = access.filter(|acl| acl.is_minimal()) {
-                let mode = minimal.applied_to_mode(attr.mode) & !if clears_set_gid { SET_GID } else { 0 };
+                let cleared = if clears_set_gid { SET_GID } else { 0 };
+                let mode = minimal.applied_to_mode(attr.mode) & !cleared;
                 return self.setattr(inode, SetAttr { mode: Some(mode), ..SetAttr::default() }).map(drop);
             }
             if acl.is_none() {

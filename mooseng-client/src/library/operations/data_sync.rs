@@ -1,4 +1,7 @@
 //! `fdatasync(2)`, which defers its commit while the file is delegated.
+//!
+//! If the synced data is already part of the file, as after an overwrite, the commit need not precede the reply. Under
+//! a delegation other clients wait for this one, so they cannot see that the commit is missing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +65,7 @@ impl DataSync {
             let now = self.clock.monotonic();
             let (held, remaining) = self.file_delegation(inode.id).unzip();
             let wants_delegation = core.file.wants_delegation(remaining.unwrap_or_default(), now);
+            // This flush only sends and syncs the data. `None` means that the ordinary flush and commit are needed.
             let flush = Flush::of_data(&mut core.file, held, now);
             let flush = if core.attrs.is_sent() { flush } else { None };
             (flush, wants_delegation)
@@ -74,7 +78,8 @@ impl DataSync {
             let mut core = inode.lock();
             // The delegation is read under the lock of `deferred_commits`, so that a later recall finds the file there.
             let defer = || core.file.defer_commit(self.file_delegation(inode.id).map(|(held, _)| held));
-            if self.deferred_commits.enter().defer(inode.id, self.clock.monotonic(), defer) {
+            let is_deferred = self.deferred_commits.enter().defer(inode.id, self.clock.monotonic(), defer);
+            if is_deferred {
                 return Ok(());
             }
         }
@@ -110,8 +115,12 @@ impl DataSync {
         for id in due {
             let inode = self.inodes.get(id).filter(|inode| inode.lock().file.has_deferred_commit());
             let this = Arc::clone(self);
-            if !inode.is_some_and(|inode| self.cleaners.try_submit(move || this.send_deferred_commit(&inode)))
-            {
+            let is_submitted = match inode {
+                Some(inode) => self.cleaners.try_submit(move || this.send_deferred_commit(&inode)),
+                None => false,
+            };
+            // A submitted job calls `finish` itself.
+            if !is_submitted {
                 self.deferred_commits.enter().finish(id);
             }
         }

@@ -1,4 +1,7 @@
 //! Runs the operations of a file's core on the caller's thread and performs the actions they request.
+//!
+//! A file's *core* is its locked state, with the pure state machine `File`. An *operation*, such as a flush, is polled
+//! for steps. An *action* is a step that needs a server, and its result returns to the core as an *event*.
 
 mod senders;
 
@@ -283,6 +286,7 @@ impl Executor {
                 let file =
                     SmallFile { change, fences: loaded.fences(), ..SmallFile::new(inode, content, visible) };
                 let saved = self.masters.files().save_small(std::iter::once(&file));
+                // There is one result for each file, and only one file was sent.
                 match saved.and_then(|mut results| results.swap_remove(0)) {
                     // Another client wrote first. A program is still waiting for this write, so it is ordered after
                     // that one.
@@ -366,6 +370,8 @@ impl Executor {
         flush: Flush,
         wait_limit: WaitLimit,
     ) -> Result<()> {
+        // An inline write carries the deferred attributes, and so does a first commit if the masters support that.
+        // Otherwise they need a request of their own, which runs while the data is sent.
         let mut must_send_attributes = {
             let mut core = inode.lock();
             core.attrs.publish();
@@ -449,7 +455,7 @@ impl Executor {
     pub(crate) fn serve_write_recall(&self, what: Recalled) -> bool {
         let Recalled::Chunk { inode, index } = what;
         let Some(inode) = self.inodes.get(inode) else {
-            // The masters record a lease that this client does not hold.
+            // The masters record a lease that this client does not hold. If the release fails, they recall it again.
             drop(self.masters.files().release_leases(inode, &[index]));
             return true;
         };

@@ -1,4 +1,7 @@
 //! Relays a [`FileRequest`] to the leader. The masters trust the mount, so the caller's identity is checked here.
+//!
+//! A program makes such a request through a special extended attribute of the file. The first byte of that attribute's
+//! value is the outcome: `REPLY`, `ERROR`, `FORBIDDEN` or `CONFINED`.
 
 use std::sync::Arc;
 
@@ -54,16 +57,12 @@ impl FileRequests {
                 | FileRequest::Changes { .. } => self.is_reader(inode, uid, groups)?,
                 _ => false,
             };
-        if !is_permitted
-            && self
+        if !is_permitted {
+            let is_squashed = self
                 .admission
                 .export()
-                .is_some_and(|export| export.squash != Squash::None && uid == Some(export.anon_uid))
-        {
-            return Ok(vec![CONFINED]);
-        }
-        if !is_permitted {
-            return Err(FsError::NotPermitted.into());
+                .is_some_and(|export| export.squash != Squash::None && uid == Some(export.anon_uid));
+            return if is_squashed { Ok(vec![CONFINED]) } else { Err(FsError::NotPermitted.into()) };
         }
         self.relay_query(inode, request)
     }
@@ -111,6 +110,7 @@ impl FileRequests {
         self.masters.admin().class_of(inode)
     }
 
+    /// Whether the caller is root or owns the object.
     fn is_owner(&self, inode: InodeId, uid: Option<u32>) -> Result<bool> {
         Ok(uid == Some(0) || uid == Some(self.attrs.getattr_current(inode)?.0.uid))
     }

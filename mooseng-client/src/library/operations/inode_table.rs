@@ -54,7 +54,8 @@ impl InodeTable {
     pub(super) fn new(shared: &Resources, services: &Services) -> Arc<Self> {
         let ledger = services.masters.ledger();
         let mut opens = OpenFiles::after(ledger.first_number());
-        // The first keep-alive lists the open files, and the masters delete the unlinked ones that it omits.
+        // The first keep-alive lists the open files, and the masters delete the unlinked ones that it omits. So the
+        // files that an earlier process of the mount had open must count as open from the start.
         for record in ledger.inherited(Some(services.masters.cell().id)) {
             if let Record::Handle(handle) = record {
                 opens.begin(handle.inode);
@@ -210,7 +211,8 @@ impl InodeTable {
         self.page_versions().remove(&id);
     }
 
-    /// Locks the versions of evicted files' pages. They end with their session, because restored masters repeat versions.
+    /// Locks the versions of evicted files' pages. Masters that were restored from a backup may reuse a version for
+    /// other content, so all versions are forgotten here if a session has been lost since they were recorded.
     fn page_versions(&self) -> MappedMutexGuard<'_, BTreeMap<InodeId, PageVersion>> {
         MutexGuard::map(self.remembered.lock(), |(versions, known_lost)| {
             let lost = self.masters.sessions_lost();
@@ -227,7 +229,8 @@ impl InodeTable {
         self.page_versions().get(&inode).map(|pages| pages.version)
     }
 
-    /// Whether the kernel's pages of a file follow other clients' commits up to these attributes, or will.
+    /// Whether the kernel's pages of a file have the content version of these attributes, or will have it. They will if
+    /// the file is *watched*: the leader then pushes the ranges that other clients commit.
     pub(crate) fn pages_follow(&self, attr: &Attributes) -> bool {
         let is_watched = self.opens().is_watched(attr.inode);
         let pages = || {
@@ -257,11 +260,12 @@ impl InodeTable {
         let access = |attr: &Attributes| (attr.mode, attr.uid, attr.gid);
         let keeps_access = core.file.attributes().is_none_or(|known| access(&known) == access(&attr));
         core.file.apply_attributes(attr, requested_at, self.meta_cache.next_stamp());
-        let is_changed = !is_watched && core.file.take_foreign_change();
+        let is_changed = if is_watched { false } else { core.file.take_foreign_change() };
         let visible = core.visible();
         drop(core);
-        // Invalidate only when needed: the kernel then ignores attributes in flight, so it ends a read at the old length,
-        // and checks permissions against the old mode. The next open drops the pages of a closed file.
+        // An invalidation makes the kernel ignore the attributes in replies that are in flight. It then ends a read at
+        // the old length, and checks permissions against the old mode. So the pages are invalidated only if a program
+        // may read them, and later if the mode or the owner has changed. The next open drops those of a closed file.
         if is_changed && self.may_read_pages(attr.inode) {
             if keeps_access {
                 self.stale_pages.note(attr.inode)

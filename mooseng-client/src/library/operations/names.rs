@@ -191,7 +191,7 @@ impl Names {
         let is_directory = order == RemoveOrder::Directory;
         // The flush of closed files leaves out the file that is being removed.
         let unflushed = if is_directory { None } else { self.cached_target(parent, name) };
-        let queue = |target| {
+        let try_queue = |target| {
             self.are_cached_as_visible([target; 2])
                 && self.may_remove_cached(parent, name, remover)
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
@@ -207,9 +207,15 @@ impl Names {
                 }
                 RemoveStep::Queue => {
                     let may_queue = admitted.is_some() && self.admission.may_defer_changes();
-                    if may_queue
-                        && (queue(target) || self.attr_sender.request_delegation(parent)? && queue(target))
-                    {
+                    if !may_queue {
+                        continue;
+                    }
+                    if try_queue(target) {
+                        return Ok(());
+                    }
+                    // The queue may have refused only because the directory is not delegated.
+                    let is_delegated = self.attr_sender.request_delegation(parent)?;
+                    if is_delegated && try_queue(target) {
                         return Ok(());
                     }
                 }
@@ -225,8 +231,11 @@ impl Names {
             }
             Ok(NameChange::removed((parent, name), remove()?))
         });
-        if let (Ok(_), Some((directory, _))) = (&removed, directory) {
-            // A program that has it open may still stat it after the masters have dropped it.
+        if removed.is_ok()
+            && let Some((directory, _)) = directory
+        {
+            // A program that has the directory open may still stat it after the masters have dropped it, so the cache
+            // keeps its attributes.
             self.meta_cache.removed(directory);
         }
         removed.map(drop)
@@ -289,14 +298,18 @@ impl Names {
         remover: Option<u32>,
     ) -> Result<()> {
         let _change = self.admission.writable()?;
+        let (old_parent, _) = from;
+        let (new_parent, new_name) = to;
+        // Only the masters make an exchange or a whiteout, and only they can judge a name that may be reserved, or a
+        // move between different quotas.
         let may_queue = mode != RenameMode::Exchange
             && whiteout.is_none()
             && self.admission.may_defer_changes()
-            && !self.masters.cell().may_reserve(to.1)
-            && self.quotas.are_alike(from.0, to.0)?;
-        let _spent = whiteout.map(|owner| self.quotas.for_create(from.0, owner)).transpose()?;
+            && !self.masters.cell().may_reserve(new_name)
+            && self.quotas.are_alike(old_parent, new_parent)?;
+        let _spent = whiteout.map(|owner| self.quotas.for_create(old_parent, owner)).transpose()?;
         let targets = || [from, to].map(|(directory, name)| self.cached_target(directory, name));
-        let queue = |objects, may_replace| {
+        let try_queue = |objects, may_replace| {
             self.are_cached_as_visible(objects)
                 && [from, to].into_iter().all(|(parent, name)| self.may_remove_cached(parent, name, remover))
                 && self.masters.op_queue().rename(from, to, may_replace).is_some()
@@ -320,7 +333,7 @@ impl Names {
                         _ => false,
                     };
                     let _removal = self.begin_removal(existing)?;
-                    if queue([moved, existing], may_replace) {
+                    if try_queue([moved, existing], may_replace) {
                         return Ok(());
                     }
                 }
@@ -331,13 +344,13 @@ impl Names {
                     _removal = Some(self.begin_removal(existing)?);
                 }
                 RenameStep::Queue => {
-                    if queue([moved, existing], mode == RenameMode::Replace) {
+                    if try_queue([moved, existing], mode == RenameMode::Replace) {
                         return Ok(());
                     }
                 }
             }
         }
-        let renamed = self.change_names([from.0, to.0], || {
+        let renamed = self.change_names([old_parent, new_parent], || {
             let post_op = match whiteout {
                 Some(owner) => self.masters.namespace().whiteout(from, to, mode, owner, remover)?,
                 None => self.masters.namespace().rename(from, to, mode, remover)?,

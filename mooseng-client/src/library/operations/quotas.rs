@@ -1,6 +1,7 @@
 //! Spends credit before a change is accepted, so that a quota never refuses its write-back.
 //!
-//! *Credit* is a share of an account's remaining quota that the masters have granted to this client.
+//! *Credit* is a share of an account's remaining quota that the masters have granted to this client. An *account*
+//! is a user, a group or a directory tree. It is *busy* while one thread asks for its credit or returns it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -128,6 +129,7 @@ impl Quotas {
     /// Whether a quota may limit a file.
     pub(crate) fn may_limit(&self, inode: InodeId) -> bool {
         let accounts = || self.accounts(inode, owners(&self.attrs.current_attr(inode)?));
+        // If the accounts cannot be found out, a quota may apply.
         self.exist()
             && accounts()
                 .map_or(true, |all| all.iter().any(|account| self.masters.credits.lock().may_limit(*account)))
@@ -141,7 +143,8 @@ impl Quotas {
                 return Ok(None);
             }
             let has_owners = self.masters.credits.lock().summary().has_owners;
-            let directory = has_owners.then(|| self.attrs.current_attr(parent)).transpose()?;
+            // A set-group-ID directory gives the object its own group. Without quotas of owners, that does not matter.
+            let directory = if has_owners { Some(self.attrs.current_attr(parent)?) } else { None };
             let gid = directory
                 .filter(|directory| directory.mode & SET_GID != 0)
                 .map_or(caller.gid, |directory| directory.gid);
@@ -184,6 +187,7 @@ impl Quotas {
             let attr = self.visible(file)?;
             let start = offset.unwrap_or(attr.size);
             let end = start.saturating_add(length);
+            // A write that meets no hole and leaves none allocates exactly what it adds to the length.
             let is_dense = attr.allocated.is_none() && start <= attr.size;
             match end.saturating_sub(attr.size) {
                 _ if length == 0 || is_prepaid(&attr) => Ok(None),
@@ -201,6 +205,7 @@ impl Quotas {
     fn filled_by_write(&self, file: &Inode, size: u64, range: Range<u64>) -> Result<u64> {
         let start = range.start - range.start % BLOCK_SIZE;
         let end = range.end.checked_next_multiple_of(BLOCK_SIZE).unwrap_or(u64::MAX).min(size.max(range.end));
+        // A write that starts beyond a partial last block also makes the rest of that block count.
         let former_last_block = size.next_multiple_of(BLOCK_SIZE).min(start).saturating_sub(size);
         Ok(end - start - self.reader.data_bytes(file, start..end)? + former_last_block)
     }
@@ -248,6 +253,7 @@ impl Quotas {
     /// Spends credit, and asks or waits for it if necessary. `demand` gives the accounts and the amount, which may
     /// change during a wait.
     fn spend(&self, inode: InodeId, demand: impl Fn() -> Result<Demand>) -> Result<Spent<'_>> {
+        // The accounts whose credit this call has returned after a shortage.
         let mut returned = Vec::new();
         let mut short_since = None;
         let mut pause = PAUSE_MIN;
@@ -265,7 +271,8 @@ impl Quotas {
                     // Other sessions hold the credit. After two session timeouts, one whose client is gone has lapsed,
                     // so the credit that is still held belongs to data whose write-back is stalled.
                     let now = self.clock.monotonic();
-                    if now > *short_since.get_or_insert(now) + 2 * self.masters.session().timeout {
+                    let since = *short_since.get_or_insert(now);
+                    if now > since + 2 * self.masters.session().timeout {
                         return Err(FsError::QuotaExceeded.into());
                     }
                 }
@@ -282,8 +289,11 @@ impl Quotas {
         self.masters.check_wait()
     }
 
-    /// Asks for credit, and releases the busy account. Returns `false` if other sessions hold it. A shortage counts only
-    /// after this client has `returned` its own credit, because some of that was spent on growth that never happened.
+    /// Asks for credit, and releases the busy account. Returns `true` if the caller should try again at once, and
+    /// `false` if other sessions hold the credit.
+    ///
+    /// Some of this client's own credit may have been spent on growth that never happened. So the first shortage of an
+    /// account only makes it return that credit, and adds the account to `returned`.
     fn replenish(
         &self,
         account: Account,
@@ -330,16 +340,18 @@ impl Quotas {
         }
         self.closed_files.flush_contents(None)?;
         for file in self.inodes.all() {
-            let unsaved = Some(file.lock())
-                .filter(|core| !core.file.is_clean() || !core.attrs.is_sent())
-                .and_then(|core| core.visible());
+            let unsaved = {
+                let core = file.lock();
+                if core.file.is_clean() && core.attrs.is_sent() { None } else { core.visible() }
+            };
             let is_charged = |attr: Attributes| match account {
                 Account::Directory(_) => {
                     self.masters.credits.lock().tree(file.id).is_none_or(|tree| tree.contains(&account))
                 }
                 owner => owners(&attr).contains(&owner),
             };
-            // A file that has lost its data reports that to its own writers.
+            // A file that is clean after a failed flush has lost its data, and reports that to its own writers. Only
+            // data that is still dirty keeps the credit from being returned.
             if unsaved.is_some_and(is_charged)
                 && let Err(error) = self.executor.flush_and_commit(&file, Durability::Visible)
                 && !file.lock().file.is_clean()
@@ -374,6 +386,7 @@ impl Quotas {
             Some(Err(error)) if error.is(FsError::NotFound) => Vec::new(),
             quotas => quotas.transpose()?.unwrap_or_default(),
         };
+        // This gives the free and the used amount under the quota that has the least of a resource left.
         let tightest = |resource: fn(Amount) -> u64| {
             let limited = quotas.iter().filter(|quota| resource(quota.limit) != UNLIMITED);
             limited.map(|quota| (resource(quota.limit - quota.used), resource(quota.used))).min()

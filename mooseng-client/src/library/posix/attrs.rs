@@ -19,6 +19,7 @@ impl CellFs {
         is_open: bool,
         is_unprivileged: bool,
     ) -> Result<Attributes> {
+        // `cause` is the reason, if any, to clear the set-ID bits. A change that sets the mode decides them itself.
         let cause = match change {
             SetAttr { mode: Some(_), .. } => None,
             _ if change.uid.is_some() || change.gid.is_some() => Some(Cause::Chown),
@@ -30,12 +31,17 @@ impl CellFs {
         let flags = self.known_flags(inode);
         // An append-only object allows a touch and an empty change, and an immutable one allows nothing.
         let only_adds = change == touch || change == SetAttr::default();
-        if only_adds { flags.check_mutable() } else { flags.check_unrestricted() }?;
+        if only_adds {
+            flags.check_mutable()?;
+        } else {
+            flags.check_unrestricted()?;
+        }
         if let Some(cause) = cause {
             change.mode = self.reduced_mode(inode, cause, ids)?;
         }
         if ids.is_declared() && (change.size.is_some() || cause == Some(Cause::Chown)) {
-            // A kernel removes the capabilities before it changes the owner or the size.
+            // A kernel removes the capabilities before it changes the owner or the size. A declared identity calls the
+            // library, where there is no kernel, so that is done here.
             let attr = self.client.attrs.current_attr(inode)?;
             if !attr.no_xattrs && attr.kind != FileKind::Directory {
                 self.client.call(|| self.client.attr_writer.remove_capabilities(inode))?;
@@ -44,7 +50,7 @@ impl CellFs {
             && let Some(loaded) = self.client.inodes.get(inode)
         {
             // After one write, the kernel assumes that the file has no capabilities, even if another client has set
-            // some since.
+            // some since. So it may not have removed them before this truncation.
             self.client.attr_writer.remove_capabilities_on_write(&loaded)?;
         }
         // An empty change still asks for the attributes.
@@ -92,6 +98,7 @@ impl CellFs {
             return Ok(());
         }
         // Kernels before Linux 5.13 check nothing, and later ones compare with flags that may have changed since.
+        // So the caller's rights are checked here.
         let caller = ids.capabilities_over(&attr);
         require(
             caller.sets_flags && (ids.uid == Some(attr.uid) || caller.acts_as_owner),

@@ -1,4 +1,7 @@
 //! The identity of a caller: that of a thread behind a mount, or one that a program declares.
+//!
+//! A program that uses the library *declares* its ids, and no kernel checks them. An export may *squash* ids: it
+//! replaces those of root, or of all users, with its anonymous identity.
 
 use mooseng_env::procfs::{field, mask, status};
 use mooseng_types::{Attributes, Export, Squash};
@@ -153,6 +156,7 @@ impl<'a> Ids<'a> {
         }
         let capabilities = mask(&status(self.thread), "CapEff:").unwrap_or(0);
         let has = |capability: u32| capabilities >> capability & 1 == 1;
+        // As in Linux, such a capability applies only to an object whose ids are mapped in the caller's namespace.
         let knows = |table, id| user_namespace::maps(self.thread, table, id);
         let knows_owner = knows("uid_map", object.uid);
         caller.acts_as_owner |= has(CAP_FOWNER) && knows_owner;
@@ -169,10 +173,13 @@ impl<'a> Ids<'a> {
             status(self.thread)
         };
         let is_root = self.uid == Some(0);
+        // The capabilities in `/proc` count only in the mount's own user namespace, and under squash only for uid 0.
+        // If the caller's namespace is unknown, only root's count.
         let are_honoured = || match user_namespace::is_own(self.thread) {
             Some(is_own) => is_own && (is_root || self.squash == Squash::None),
             None => is_root,
         };
+        // `None` means that there is no status from `/proc`.
         let capabilities = mask(&status, "CapEff:").map(|mask| if are_honoured() { mask } else { 0 });
         let has = |capability: u32| capabilities.map_or(is_root, |mask| mask >> capability & 1 == 1);
         let groups = field(&status, "Groups:").unwrap_or_default().split_whitespace();

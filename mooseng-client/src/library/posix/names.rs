@@ -21,28 +21,35 @@ impl CellFs {
 
     /// Creates an object without opening it.
     pub(crate) fn make(&self, ids: Ids<'_>, name: Name<'_>, node: NewNode, umask: u16) -> Result<Attributes> {
-        self.client.names.make(name.0, name.1, &self.check_create(ids, name.0, node)?, umask)
+        let (parent, name) = name;
+        self.client.names.make(parent, name, &self.check_create(ids, parent, node)?, umask)
     }
 
     pub(crate) fn link(&self, ids: Ids<'_>, source: InodeId, name: Name<'_>) -> Result<Attributes> {
-        self.check_link(ids, source, name.0)?;
-        self.client.names.link(source, name.0, name.1)
+        let (parent, name) = name;
+        self.check_link(ids, source, parent)?;
+        self.client.names.link(source, parent, name)
     }
 
     pub(crate) fn unlink(&self, ids: Ids<'_>, name: Name<'_>) -> Result<()> {
         self.check_remove(ids, name)?;
-        self.remove_checked(ids, &[name], |remover| self.client.names.unlink(name.0, name.1, remover))
+        let (parent, file_name) = name;
+        self.remove_checked(ids, &[name], |remover| self.client.names.unlink(parent, file_name, remover))
     }
 
     pub(crate) fn replace(&self, ids: Ids<'_>, name: Name<'_>, replacement: &Replacement) -> Result<()> {
         self.check_remove(ids, name)?;
-        replacement.new.map(|new| self.check_link(ids, new, name.0)).transpose()?;
+        if let Some(new) = replacement.new {
+            let (parent, _) = name;
+            self.check_link(ids, new, parent)?;
+        }
         self.remove_checked(ids, &[name], |remover| self.client.names.replace(name, replacement, remover))
     }
 
     pub(crate) fn rmdir(&self, ids: Ids<'_>, name: Name<'_>) -> Result<()> {
         self.check_remove(ids, name)?;
-        self.remove_checked(ids, &[name], |remover| self.client.names.rmdir(name.0, name.1, remover))
+        let (parent, file_name) = name;
+        self.remove_checked(ids, &[name], |remover| self.client.names.rmdir(parent, file_name, remover))
     }
 
     /// Renames. With `whiteout`, the old name then refers to a whiteout of that owner.

@@ -1,4 +1,7 @@
 //! Decides when a cell counts as lost, so that the cell map describes its pinned directories instead.
+//!
+//! *Pinned* directories are those on the way to a junction. The map has a copy of them, so that paths still lead to
+//! the other cells while their own has no leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,7 +70,7 @@ impl Outage {
             if waited < patience && !self.is_lost(namespace, cell) {
                 return LeaderOutcome::Failed;
             }
-            // The leader may be waiting for another client.
+            // A leader that is alive may be waiting for another client, so the next attempt gets more time.
             patience = patience.saturating_mul(2);
         }
         LeaderOutcome::Lost
@@ -81,6 +84,7 @@ pub(crate) enum LeaderOutcome {
     Finished,
     /// With a failure that is no outage, which the caller must get.
     Failed,
+    /// The cell counts as lost, so the cell map may answer.
     Lost,
 }
 

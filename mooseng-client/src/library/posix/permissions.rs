@@ -1,8 +1,9 @@
 //! Checks the permissions of declared identities, and of callers that an export squashes (docs/design/exports.md).
 //!
-//! A kernel lets root pass, and the masters would refuse a buffered change only after the program has seen it succeed.
-//! Under all squash the kernel checks nothing, because a user's files belong to another identity. For any other caller
-//! behind a mount, every check returns at once.
+//! No kernel checks the identity that a program declares to the library. Behind a mount, the kernel lets a squashed
+//! root pass, and under all squash it checks nothing, because a user's files belong to another identity. The masters
+//! do check squashed callers, but would refuse a buffered change only after the program has seen it succeed. For any
+//! other caller behind a mount, every check here returns at once.
 
 use mooseng_env::procfs;
 use mooseng_types::permission::{Actor, CAPABILITIES, READ, SEARCH, SET_GID, SET_UID, WRITE};
@@ -59,13 +60,16 @@ impl Attempt<'_> {
     fn set_attr(self, change: &SetAttr, is_open: bool) -> Result<SetAttr> {
         let sets_as_owner = change.mode.is_some() || matches!(change.mtime, Some(SetTime::At(_)));
         let is_owner = self.actor.has_uid(self.attr.uid);
-        require(is_owner || change.size.is_some() || !sets_as_owner, FsError::NotPermitted)?;
+        if sets_as_owner && change.size.is_none() {
+            require(is_owner, FsError::NotPermitted)?;
+        }
         if change.size.is_some() && !is_open {
             self.access(WRITE)?;
         }
         if !self.is_squashed {
             let none = SetAttr::default();
-            if *change == (SetAttr { size: change.size, ..none }) {
+            let sets_at_most_size = *change == SetAttr { size: change.size, ..none };
+            if sets_at_most_size {
                 return Ok(*change);
             }
             let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..none };
@@ -96,11 +100,12 @@ impl Ids<'_> {
 
     /// Whether the caller may search a directory of the cell map.
     pub(crate) fn may_search(self, directory: &PinnedDirectory) -> bool {
-        !self.needs_checks() || {
-            let attr = &directory.attributes();
-            let acl = Acl::parse(&directory.access_acl).ok().flatten();
-            self.as_actor(attr, acl.as_ref(), |actor| actor.permits(attr, acl.as_ref(), SEARCH))
+        if !self.needs_checks() {
+            return true;
         }
+        let attr = &directory.attributes();
+        let acl = Acl::parse(&directory.access_acl).ok().flatten();
+        self.as_actor(attr, acl.as_ref(), |actor| actor.permits(attr, acl.as_ref(), SEARCH))
     }
 }
 
@@ -183,19 +188,20 @@ impl CellFs {
         for name in names {
             self.check_remove(ids, name)?;
         }
-        if !ids.needs_checks() || names[0].0 == names[1].0 {
+        let [from @ (old_parent, _), to @ (new_parent, _)] = names;
+        if !ids.needs_checks() || old_parent == new_parent {
             return Ok(());
         }
         if ids.is_declared() && mode == RenameMode::Replace {
-            // Linux reports this conflict first.
+            // A directory cannot replace anything but a directory. Linux reports that before the permission below.
             let is_directory =
                 |name| self.target(name).map(|found| found.map(|attr| attr.kind == FileKind::Directory));
             require(
-                (is_directory(names[0])?, is_directory(names[1])?) != (Some(true), Some(false)),
+                (is_directory(from)?, is_directory(to)?) != (Some(true), Some(false)),
                 FsError::NotDirectory,
             )?;
         }
-        // A directory that moves gets a new `..`.
+        // A directory that moves gets a new `..`, which needs write permission on it. An exchange moves both objects.
         for name in names.into_iter().take(if mode == RenameMode::Exchange { 2 } else { 1 }) {
             if let Some(moved) = self.target(name)?.filter(|attr| attr.kind == FileKind::Directory) {
                 self.check_access(ids, moved.inode, WRITE)?;
@@ -212,7 +218,10 @@ impl CellFs {
         change: &mut SetAttr,
         is_open: bool,
     ) -> Result<()> {
-        self.check(ids, inode, |subject| subject.set_attr(change, is_open).map(|allowed| *change = allowed))
+        self.check(ids, inode, |subject| {
+            *change = subject.set_attr(change, is_open)?;
+            Ok(())
+        })
     }
 
     pub(super) fn check_get_xattr(&self, ids: Ids<'_>, inode: InodeId, name: &[u8]) -> Result<()> {
@@ -225,7 +234,8 @@ impl CellFs {
         })
     }
 
-    /// The kernel removes a file's capabilities with the credentials of the writer.
+    /// Checks the change or removal of an extended attribute. Before a write, the kernel removes a file's capabilities
+    /// with the credentials of the writer, so anyone who may write the file may do that through a mount.
     pub(super) fn check_set_xattr(
         &self,
         ids: Ids<'_>,

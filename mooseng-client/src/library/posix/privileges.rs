@@ -28,7 +28,8 @@ pub(crate) enum Cause {
 impl CellFs {
     /// The mode that an object must get; `None` if it keeps its mode.
     pub(super) fn reduced_mode(&self, inode: InodeId, cause: Cause, ids: Ids<'_>) -> Result<Option<u16>> {
-        // A kernel that clears the bits itself still misses a write that bypasses its cache, and a squashed root.
+        // Without `drops_privileges` the kernel clears the bits itself. It still misses a write that bypasses its
+        // cache, and one by a squashed root, so changes of the content are handled here in either case.
         let changes_content = matches!(cause, Cause::UnprivilegedWrite | Cause::UncheckedWrite);
         if !self.checks.drops_privileges && !changes_content {
             return Ok(None);
@@ -86,7 +87,8 @@ fn cleared_bits(attr: &Attributes, cause: Cause, uid: Option<u32>, caller: &Capa
     // Without group execute permission set-group-ID grants nothing, so it stays for a caller that could set it.
     let may_set_gid =
         caller.groups.contains(&attr.gid) || caller.acts_as_member && cause != Cause::UnprivilegedWrite;
-    match (applies, attr.mode & GROUP_EXECUTE == 0 && may_set_gid) {
+    let keeps_set_gid = attr.mode & GROUP_EXECUTE == 0 && may_set_gid;
+    match (applies, keeps_set_gid) {
         (false, _) => 0,
         (true, true) => SET_UID,
         (true, false) => SET_UID | SET_GID,

@@ -46,6 +46,7 @@ impl CellFs {
         let Some(uid) = real.uid.filter(|uid| self.checks.kernel_checks && *uid != 0) else { return Ok(()) };
         // The operation itself reports an object that is gone.
         let Ok(attr) = self.client.attrs.current_attr(inode) else { return Ok(()) };
+        // Linux ignores an ACL whose mask, which the group's bits of the mode hold, is empty.
         let heeds_acl = self.checks.has_acls && attr.mode & 0o070 != 0;
         let acl = self.client.attrs.acl(&attr, AclKind::Access)?;
         let acl = if heeds_acl { acl } else { None };
@@ -131,7 +132,8 @@ impl CellFs {
         if !truncates {
             return Ok(attr);
         }
-        // The kernel would apply `fs.protected_regular` only after the truncation.
+        // `fs.protected_regular` may forbid this open of another user's file in a sticky directory. The kernel would
+        // apply it only after the truncation, so it must look the file up and decide first.
         if uid != attr.uid && self.client.attrs.current_attr(parent)?.mode & STICKY != 0 {
             return Err(self.look_up_again(ids));
         }
@@ -152,15 +154,17 @@ impl CellFs {
     ) -> Result<()> {
         let is_restricted =
             |directory: Attributes| directory.mode & STICKY != 0 && ids.uid != Some(directory.uid);
-        if mode != RenameMode::Replace
-            || ids.uid == Some(0)
-            || !self.may_be_sticky(to.0)
-            || !is_restricted(self.client.attrs.current_attr(to.0)?)
-        {
+        let (parent, _) = to;
+        let needs_care = mode == RenameMode::Replace
+            && ids.uid != Some(0)
+            && self.may_be_sticky(parent)
+            && is_restricted(self.client.attrs.current_attr(parent)?);
+        if !needs_care {
             return rename(mode);
         }
         for _ in 0..RENAME_TRIES {
             match self.target(to)? {
+                // The name is free. If another client takes it first, the rename fails and the loop looks again.
                 None => match rename(RenameMode::NoReplace) {
                     Err(error) if error.is(FsError::Exists) => {}
                     renamed => return renamed,
@@ -168,6 +172,7 @@ impl CellFs {
                 Some(target) if ids.uid == Some(target.uid) => return rename(mode),
                 Some(target) => match ids.privilege() {
                     Privilege::None => return Err(FsError::NotPermitted.into()),
+                    // Only the front end can judge this caller, and it has done so only for a target that it has seen.
                     Privilege::Unknown if !self.front_end.has_seen(target.inode) => break,
                     _ => return rename(mode),
                 },

@@ -83,8 +83,11 @@ impl Worker {
 
     /// Returns a message that has arrived.
     pub(super) fn receive(&mut self) -> Option<(Message, Vec<OwnedFd>)> {
-        let is_ready = || poll(&mut [PollFd::new(&self.channel, PollFlags::IN)], Some(&Timespec::default()));
-        rustix::io::retry_on_intr(is_ready).ok().filter(|ready| *ready > 0)?;
+        let poll_now = || poll(&mut [PollFd::new(&self.channel, PollFlags::IN)], Some(&Timespec::default()));
+        let is_ready = rustix::io::retry_on_intr(poll_now).is_ok_and(|ready| ready > 0);
+        if !is_ready {
+            return None;
+        }
         let received = self.channel.receive();
         self.is_silent = received.is_none();
         received
@@ -105,7 +108,8 @@ impl Worker {
                 && self.are_all_threads(|state| !matches!(state, 'R' | 'S'))
     }
 
-    /// Kills a worker that has been stopping itself for this long, unless a thread may still be reading a request.
+    /// Kills a worker that began to stop itself `waited` ago, once all its threads have stopped: until then one may
+    /// still be reading a request. After `STOP_MAX` it is killed in any case.
     pub(super) fn kill_if_stopped(&mut self, waited: Duration) {
         // In `/proc`, `T` is a stopped thread, and `D` one in an uninterruptible sleep.
         let is_stopped = |state| state == 'T' || state == 'D' && waited >= BLOCKED_AFTER;

@@ -1,4 +1,7 @@
 //! Applies delegated operations to the metadata cache (docs/design/leases.md).
+//!
+//! Under a delegation the client makes a change in its cache first, with the result that the masters will compute.
+//! A function here returns `None` if the cache cannot decide the change, which must then go to the masters.
 
 use std::time::Duration;
 
@@ -204,6 +207,7 @@ impl MetaCache {
     ) -> Option<AppliedOp> {
         let parent_attr = self.delegated_dir(place.0, when)?;
         let gone = self.removable_entry(place, is_directory, when.asked.at)?;
+        // A directory is known to be empty only while it is delegated too. Its size is the number of its names.
         if is_directory && self.delegated_dir(gone.inode, when).is_none_or(|directory| directory.size > 0) {
             return None;
         }
@@ -227,6 +231,7 @@ impl MetaCache {
         when: OpTime,
     ) -> Option<AppliedOp> {
         let now = when.asked.at;
+        // `old` and `new` are the attributes of the two directories.
         let old = self.delegated_dir(from.0, when)?;
         let new = self.delegated_dir(to.0, when)?;
         let moved = self.removable_entry(from, false, now)?;

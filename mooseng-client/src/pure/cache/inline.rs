@@ -54,7 +54,7 @@ pub(crate) struct Contents {
     bytes: u64,
     /// The credits that reads have earned, and that prefetched contents have not spent yet.
     earned: u32,
-    /// The files of the groups that are being fetched, and until when readers wait for each.
+    /// The files of the groups that are being fetched: what is fetched of each, and until when readers wait for it.
     pending: HashMap<InodeId, (Known, Duration)>,
     pub(crate) neighbours: Neighbours,
 }
@@ -70,7 +70,9 @@ impl Contents {
         let attr = content.0.attr;
         // Only a content without `data` spends a credit. The data of a chunk is paid from the credit of `neighbours`.
         self.earned = self.earned.saturating_sub(data.is_none().into());
-        let earlier = self.remove(attr.inode).filter(|kept| kept.is_of(&attr)).and_then(|kept| kept.data);
+        // The old entry goes in any case. Its data is carried over if the file has not changed.
+        let replaced = self.remove(attr.inode);
+        let earlier = replaced.filter(|kept| kept.is_of(&attr)).and_then(|kept| kept.data);
         if self.bytes < BYTES_MAX {
             let kept = CachedContent { content, data: data.or(earlier), until: now + KEPT_FOR };
             self.bytes += kept.cost();
@@ -79,21 +81,26 @@ impl Contents {
     }
 
     fn remove(&mut self, inode: InodeId) -> Option<CachedContent> {
-        self.kept.remove(&inode).inspect(|kept| self.bytes -= kept.cost())
+        let kept = self.kept.remove(&inode)?;
+        self.bytes -= kept.cost();
+        Some(kept)
     }
 
     pub(crate) fn get(&self, inode: InodeId) -> Option<&Content> {
         self.kept.get(&inode).map(|kept| &kept.content)
     }
 
-    /// Takes the content for a read of a file with these attributes. It is returned only once: a second request means
-    /// that its chunk has moved.
+    /// Takes the content for a read of a file with these attributes, and earns credits even if there is none. A content
+    /// is returned only once: a second request means that its chunk has moved.
     pub(crate) fn take(&mut self, attr: &Attributes, now: Duration) -> Option<Content> {
         if attr.size <= CHUNK_SIZE {
             self.earned = (self.earned + CREDITS_PER_READ).min(CONTENTS_MAX);
         }
-        let (opened, chunks) =
-            self.remove(attr.inode).filter(|kept| now < kept.until && kept.is_of(attr))?.content;
+        let kept = self.remove(attr.inode)?;
+        if now >= kept.until || !kept.is_of(attr) {
+            return None;
+        }
+        let (opened, chunks) = kept.content;
         Some((Opened { attr: *attr, ..opened }, chunks))
     }
 
@@ -114,12 +121,11 @@ impl Contents {
                 self.kept.get(&inode).map(|kept| kept.bytes().map_or(Known::Location, |_| Known::Data));
             kept.max(self.pending.get(&inode).map(|(goal, _)| *goal)).unwrap_or(Known::Nothing)
         };
-        let locations = BYTES_MAX.saturating_sub(self.bytes).min(GROUP_FILES_MAX as u64 * LOCATION_BYTES);
-        let group = self.neighbours.on_read(
-            inode,
-            (BYTES_MAX / 4 * 3).saturating_sub(self.bytes).max(locations),
-            known,
-        )?;
+        // Data may fill three quarters of the memory. Beyond that, there is still room for one group's locations.
+        let room_for_data = (BYTES_MAX / 4 * 3).saturating_sub(self.bytes);
+        let room_for_locations =
+            BYTES_MAX.saturating_sub(self.bytes).min(GROUP_FILES_MAX as u64 * LOCATION_BYTES);
+        let group = self.neighbours.on_read(inode, room_for_data.max(room_for_locations), known)?;
         self.pending.extend(group.files.iter().map(|file| (*file, (group.goal, until))));
         Some(group)
     }

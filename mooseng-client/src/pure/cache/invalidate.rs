@@ -20,7 +20,7 @@ const KEPT_MAX: usize = 64;
 /// Notices that other clients use this one's new files at once.
 #[derive(Debug, Default)]
 pub(super) struct Contention {
-    /// Until this time, they are expected to go on.
+    /// Until this time, other clients are expected to go on using new files at once.
     until: Duration,
     /// The latest files that were written back without their delegations, and when. The masters may recall one after this
     /// client has dropped its right, as a rename makes it do.
@@ -82,8 +82,10 @@ impl MetaCache {
 
     fn drop_changed(&mut self, inode: InodeId, names: Option<&[Bytes]>, stamp: u64, now: Duration) {
         self.evict_if_full();
+        // The whole object is dropped unless only some names have changed, and its read lease continues.
+        let Some(names) = names else { return self.invalidate(inode, stamp, now) };
         let object = self.objects.get_mut(&inode).filter(|object| object.lease.may_cache());
-        let Some((object, names)) = object.zip(names) else { return self.invalidate(inode, stamp, now) };
+        let Some(object) = object else { return self.invalidate(inode, stamp, now) };
         self.changes.note(inode, stamp, now);
         object.attr = None;
         object.acls = None;
@@ -93,7 +95,8 @@ impl MetaCache {
         if directory.listed != Listed::Complete {
             directory.listed = Listed::Unknown;
         }
-        // Keep an entry for each name, so that a fully cached directory does not report it as absent.
+        // A fully cached directory reports a name without an entry as absent. So each changed name gets an entry that
+        // is never valid, which makes it unknown.
         let unknown = CacheEntry { value: None, requested_at: stamp, until: Until::NEVER };
         let mut known: Vec<&[u8]> = Vec::new();
         for name in names.iter().map(|name| &name[..]) {
@@ -104,7 +107,8 @@ impl MetaCache {
         }
         self.entry_count += names.len() - known.len();
         let last_reply_at = object.kernel_leased_at;
-        if !last_reply_at.is_zero() {
+        let has_kernel_lease = !last_reply_at.is_zero();
+        if has_kernel_lease {
             self.queue_kernel_invalidation(inode, known, last_reply_at);
         }
     }

@@ -65,12 +65,14 @@ impl MetaCache {
         name: Option<(InodeId, &[u8])>,
         now: Duration,
     ) -> KernelLease {
+        // No new kernel leases are granted while too many ended ones still await their invalidation.
         if !self.are_leased(now) || self.ended_entries >= ENTRIES_MAX {
             return KernelLease::default();
         }
         let is_directory = attr.kind == FileKind::Directory;
-        // A directory whose names are changing will soon have different attributes.
-        let attributes = !(is_directory && self.changes.has(attr.inode))
+        // A directory whose names are changing will soon have different attributes, so they get no full lease.
+        let is_changing_directory = is_directory && self.changes.has(attr.inode);
+        let attributes = !is_changing_directory
             && self.grant_kernel_lease(attr.inode, now, |object| {
                 object.attr.is_some_and(|cached| cached.until == Until::LEASE && cached.value == *attr)
             });
@@ -127,15 +129,16 @@ impl MetaCache {
         let is_quiet = |object: &Object| {
             object.attr.is_some_and(|cached| wall.raw().saturating_sub(cached.value.mtime.raw()) >= QUIET_NS)
         };
-        if !self.are_leased(now)
-            || self.ended_entries >= ENTRIES_MAX
-            || self.entry_count >= ENTRIES_MAX
-            || self.resolve(directory, name, now) != LookupResult::Absent
-            || !self.grant_kernel_lease(directory, now, is_quiet)
-        {
+        let has_room = self.ended_entries < ENTRIES_MAX && self.entry_count < ENTRIES_MAX;
+        if !self.are_leased(now) || !has_room || self.resolve(directory, name, now) != LookupResult::Absent {
             return false;
         }
-        // A fully cached directory has no negative entry for this name yet.
+        let is_granted = self.grant_kernel_lease(directory, now, is_quiet);
+        if !is_granted {
+            return false;
+        }
+        // The end of the lease invalidates only the names that have an entry here. A fully cached directory needs no
+        // negative entries of its own, so it may lack this one.
         if let Some(known) = self.objects.get_mut(&directory).and_then(|object| object.directory.as_mut()) {
             let cached = CacheEntry { value: None, requested_at: 0, until: Until::LEASE };
             self.entry_count += usize::from(!known.names.contains_key(name));
@@ -148,8 +151,9 @@ impl MetaCache {
     /// attributes as current.
     pub fn may_miss_change(&mut self, directory: InodeId, now: Duration) -> bool {
         let object = self.objects.get_mut(&directory);
-        let leased_at =
-            object.map(|object| std::mem::take(&mut object.attrs_kernel_leased_at)).unwrap_or_default();
+        let Some(object) = object else { return false };
+        // The time is reset, so that one lease causes one invalidation. Zero means that the attributes have no lease.
+        let leased_at = std::mem::take(&mut object.attrs_kernel_leased_at);
         !leased_at.is_zero() && now < leased_at + IN_FLIGHT
     }
 
@@ -160,6 +164,7 @@ impl MetaCache {
         if !self.grant_kernel_lease(directory, now, |object| is_leased && object.lease.may_cache()) {
             self.queue_kernel_invalidation(directory, None, now);
         } else if let Some(object) = self.objects.get_mut(&directory) {
+            // This marks the object as a directory, so that the end of its lease also invalidates the listing.
             object.directory.get_or_insert_default();
         }
     }
@@ -218,7 +223,8 @@ impl MetaCache {
         2 * (self.kernel_leases + self.ended_entries) + self.entry_count
     }
 
-    /// Visits each such object without a name, each listing as `.`, and each name.
+    /// Visits everything that the kernel may cache. Each object comes once with an empty name, or with `.` if it is a
+    /// directory whose listing may be cached, and then once with each name in it.
     pub(crate) fn visit_kernel_entries(&self, mut visit: impl FnMut(InodeId, &[u8])) {
         let leased = self.objects.iter().filter(|(_, object)| !object.kernel_leased_at.is_zero());
         for (inode, object) in leased.chain(self.ended.iter().map(|ended| (&ended.inode, &ended.object))) {

@@ -1,4 +1,6 @@
 //! The names of a directory in the order in which the masters list them. Pure.
+//!
+//! A *cookie* is an entry's position in that order. A page has the entries after some cookie, and 0 precedes them all.
 
 use bytes::{Bytes, BytesMut};
 use mooseng_types::{Attributes, FileKind, InodeId};
@@ -60,9 +62,9 @@ impl Listing {
         if !self.is_complete {
             return None;
         }
-        let behind = self.entries.get(self.entries.partition_point(|listed| listed.cookie <= cookie)..)?;
+        let rest = self.entries.get(self.entries.partition_point(|listed| listed.cookie <= cookie)..)?;
         // The page ends with the cookie of entry number `entries_max`, or takes the rest if there are fewer entries.
-        let last = behind.get(..entries_max).and_then(<[_]>::last).map_or(u64::MAX, |last| last.cookie);
+        let last = rest.get(..entries_max).and_then(<[_]>::last).map_or(u64::MAX, |last| last.cookie);
         let entry = |listed: &ListedEntry| DirEntry {
             inode: listed.inode,
             name: listed.name.clone(),
@@ -71,8 +73,8 @@ impl Listing {
             attr: None,
             leased: true,
         };
-        let entries: Vec<_> = behind.iter().take_while(|listed| listed.cookie <= last).map(entry).collect();
-        Some(DirPage { end: entries.len() == behind.len(), entries, parent: self.parent, leased: true })
+        let entries: Vec<_> = rest.iter().take_while(|listed| listed.cookie <= last).map(entry).collect();
+        Some(DirPage { end: entries.len() == rest.len(), entries, parent: self.parent, leased: true })
     }
 }
 

@@ -39,7 +39,7 @@ struct Listed {
     inode: InodeId,
     name: Box<[u8]>,
     size: u64,
-    /// The first pass through the directory that has not read it.
+    /// One more than the number of the last pass that has read the file, or 0 if none has.
     unread_from: u32,
     /// Its position in each of the directory's orders.
     ranks: [u32; 3],
@@ -89,10 +89,12 @@ impl Neighbours {
         let &(directory, at) = self.places.get(&inode)?;
         let directory = self.directories.get_mut(&directory)?;
         let own = known(inode);
+        // `walk` is the index of the order that the program follows, if it follows one.
         let walk = directory.record_read(at);
         let size = directory.files[at].size;
-        self.credit = (self.credit + if own == Known::Data { 3 * size } else { size } + 8 * LOCATION_BYTES)
-            .min(CREDIT_MAX);
+        // A read earns its size, three times over if its data was prefetched, and the cost of eight locations.
+        let earned = if own == Known::Data { 3 * size } else { size };
+        self.credit = (self.credit + earned + 8 * LOCATION_BYTES).min(CREDIT_MAX);
         if walk.is_none() && own == Known::Data {
             return None;
         }
@@ -116,6 +118,7 @@ impl Neighbours {
             goal = Known::Location;
             others = lacking(Known::Location);
         }
+        // The file that is being read joins the group at no cost, unless the client has that much of it.
         let mut files = Vec::from_iter((own < goal).then_some(inode));
         let mut spent = 0;
         for other in others {
@@ -137,7 +140,8 @@ impl Directory {
         self.sort();
         self.pass = self.pass.max(self.files[at].unread_from);
         self.files[at].unread_from = self.pass.saturating_add(1);
-        let last = self.files[self.last_read.replace(at)?].ranks;
+        let previous = self.last_read.replace(at);
+        let last = self.files[previous?].ranks;
         let current = self.files[at].ranks;
         let steps = (0..3).map(|order| (current[order].saturating_sub(last[order]) as usize, order));
         steps.filter(|(step, _)| (1..=STEP_MAX).contains(step)).min().map(|(_, order)| order)
@@ -161,7 +165,8 @@ impl Directory {
         }
     }
 
-    /// Returns the unread files among those that follow one, wrapping around at the end.
+    /// Returns the unread files among those that follow the one with index `at`, wrapping around at the end. Without an
+    /// `order`, that of the listing applies.
     fn following(&self, at: usize, order: Option<usize>) -> impl Iterator<Item = &Listed> {
         let order = order.unwrap_or(0);
         let (before, after) = self.orders[order].split_at(self.files[at].ranks[order] as usize);

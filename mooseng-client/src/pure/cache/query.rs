@@ -9,7 +9,8 @@ use crate::common::types::DirPage;
 use crate::pure::lease::{Buffered, DelegationId};
 
 impl MetaCache {
-    /// Returns how much longer an entry is valid, if it is.
+    /// Returns how much longer an entry is valid, if it is. Under a read lease that is `Duration::MAX`: the entry stays
+    /// valid until it is invalidated, or the leases expire at `self.until`.
     pub(super) fn remaining<T>(&self, cached: &CacheEntry<T>, now: Duration) -> Option<Duration> {
         let is_leased = cached.until == Until::LEASE;
         let until = if is_leased { self.until } else { cached.until.time() };
@@ -71,11 +72,13 @@ impl MetaCache {
             self.objects.get(&directory).filter(|object| object.lease.may_cache() && now < self.until)?;
         let mut page = object.directory.as_ref()?.in_order.as_ref()?.page(cookie, entries_max)?;
         let mut stamps = Vec::new();
-        let needing_attributes = if plus { &mut page.entries[..] } else { &mut [] };
-        for entry in needing_attributes {
-            let known = self.attributes(entry.inode, now).filter(CachedAttr::is_leased)?;
-            stamps.push(known.asked);
-            entry.attr = Some(known.attr);
+        if plus {
+            for entry in &mut page.entries {
+                // The cache serves the page only if it has the attributes of every entry under a read lease.
+                let known = self.attributes(entry.inode, now).filter(CachedAttr::is_leased)?;
+                stamps.push(known.asked);
+                entry.attr = Some(known.attr);
+            }
         }
         Some((page, stamps))
     }

@@ -1,6 +1,7 @@
 //! Which member of a shared directory a client uses (docs/design/shared-directories.md). Pure.
 //!
-//! Members lag behind each other, so a client that changed members would miss its own recent writes.
+//! A shared directory has several writable cells, its *members*, and no primary. They lag behind each other, so a
+//! client that changed members would miss its own recent writes. It therefore keeps its choice.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ impl CellMap {
             let members = || self.cells.iter().filter(move |(_, cell)| cell.junction == junction);
             let own = members().find(|(_, cell)| !region.is_empty() && cell.region == region);
             let kept = previous.members.get(&junction).filter(|id| self.cells.contains_key(id));
-            if let Some(id) = own.filter(|(_, cell)| is_complete(cell)).map(|(id, _)| id).or(kept) {
+            let complete_own = own.filter(|(_, cell)| is_complete(cell)).map(|(id, _)| id);
+            if let Some(id) = complete_own.or(kept) {
                 return Some((junction, *id));
             }
             if own.is_some_and(|(_, cell)| cell.reported.is_none()) {
@@ -40,7 +42,8 @@ impl CellMap {
             // Members whose reports are recent come first, and among them the nearest.
             let rank = |cell: &Cell| {
                 let nearest = cell.masters.iter().filter_map(|master| latency(&master.address)).min();
-                (newest.saturating_sub(at_ms(cell)) > REPORT_AGE_MAX_MS, nearest.unwrap_or(Duration::MAX))
+                let is_silent = newest.saturating_sub(at_ms(cell)) > REPORT_AGE_MAX_MS;
+                (is_silent, nearest.unwrap_or(Duration::MAX))
             };
             let best = members().filter(|(_, cell)| is_complete(cell)).min_by_key(|(_, cell)| rank(cell));
             best.map(|(id, _)| (junction, *id))
@@ -59,6 +62,7 @@ impl CellMap {
     }
 }
 
+/// Whether a member has reported, and has the whole tree. One that reports no role counts as complete.
 fn is_complete(cell: &Cell) -> bool {
     cell.reported.is_some_and(|report| report.role.is_none_or(|role| role.is_complete))
 }

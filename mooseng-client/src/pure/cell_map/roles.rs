@@ -71,6 +71,8 @@ impl CellMap {
                 self.roots.extend(other.roots.get(id).map(|root| (*id, root.clone())));
             }
         }
+        // Each junction takes the primary with the highest generation that this map, the other map or any of its cells'
+        // reports name. A primary that this map does not list as a cell is ignored.
         for (id, junction) in &mut self.junctions {
             let Some(primary) = junction.primary else { continue };
             let members = self.cells.values().filter(|cell| cell.junction == *id);
@@ -113,6 +115,7 @@ impl CellMap {
         let Some(junction) = self.junction_of(cell) else { return Access::Writable };
         let Some(primary) = junction.primary else { return self.member_access(cell) };
         let role = self.role(cell);
+        // A flush that the cell has asked for under an earlier generation no longer counts.
         let current = role.filter(|role| role.generation >= junction.generation);
         match current.and_then(|role| role.flush_attempt) {
             _ if self.is_lost(cell) => Access::Lost,
@@ -136,7 +139,7 @@ impl CellMap {
 
     /// Whether a cell has no recent report.
     pub(crate) fn is_silent(&self, cell: CellId, now: Duration) -> bool {
-        self.reported_at(cell) < Some(millis(now) - REPORT_AGE_MAX_MS)
+        self.reported_at(cell).is_none_or(|at_ms| at_ms < millis(now) - REPORT_AGE_MAX_MS)
     }
 
     pub(super) fn role(&self, cell: CellId) -> Option<Role> {
@@ -155,10 +158,9 @@ impl CellMap {
     /// Whether a cell's last report is much older than its primary's. The reports are compared with each other and not
     /// with the clock, so that a client that reaches no master gives up no cell.
     fn is_lost(&self, cell: CellId) -> bool {
-        let primary = self.source_of(cell).and_then(|primary| self.reported_at(primary));
-        primary
-            .zip(self.reported_at(cell))
-            .is_some_and(|(primary, own)| primary.saturating_sub(own) > SILENCE_MAX_MS)
+        let Some(primary) = self.source_of(cell) else { return false };
+        let Some(primary_ms) = self.reported_at(primary) else { return false };
+        self.reported_at(cell).is_some_and(|own_ms| primary_ms.saturating_sub(own_ms) > SILENCE_MAX_MS)
     }
 }
 

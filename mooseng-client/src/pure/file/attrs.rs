@@ -1,4 +1,7 @@
 //! The attributes of a file: merges those from the masters with local changes. Pure.
+//!
+//! Replies can overtake each other. A *stamp* is a reading of a counter in the client, taken when a request is sent and
+//! when its reply arrives. Attributes that were requested after another reply arrived are the newer ones.
 
 use mooseng_types::Attributes;
 
@@ -25,6 +28,7 @@ impl File {
     /// Like `apply_attributes`, with the content that an open or a locate returned.
     pub(crate) fn apply_content(&mut self, opened: Opened<Attributes>, request_stamp: u64, reply_stamp: u64) {
         let is_current = self.take_attr(opened.attr, request_stamp, reply_stamp, ReplyTo::OtherRequest);
+        // The reply's content lacks local writes, so it is cached only if none is buffered, in flight or under a lease.
         if let Some(content) = opened.inline
             && is_current
             && !self.changing
@@ -46,7 +50,8 @@ impl File {
         let is_local = reply_to == ReplyTo::LocalChange;
 
         // The next content version may be that of the local change in flight. Applied now, it would pass for another
-        // client's change.
+        // client's change. So the newest such reply is set aside until that change has ended, except for its mode and
+        // owner.
         let next_version = self.content.attr().map(|known| known.content_version.wrapping_add(1));
         if self.changing && !is_local && next_version == Some(attr.content_version) {
             if self.deferred_reply.is_none_or(|(deferred, ..)| deferred.ctime <= attr.ctime) {
@@ -62,6 +67,7 @@ impl File {
         // Uncommitted writes extend the file. The previous size is ignored, because the file may have been truncated.
         let size =
             if self.is_clean() { attr.size } else { attr.size.max(self.buffer.end()).max(self.acked_end) };
+        // Reads still see the data that a truncation in progress has cut off.
         self.size = size.max(piece::end_of(&self.cut_off));
         true
     }

@@ -132,7 +132,8 @@ impl Content {
         }
     }
 
-    /// Returns a key that appends do not change, and how much of a dirty file is committed under it.
+    /// Returns a cache key that appends do not change, and the length of the prefix that no local write has changed
+    /// since the file was last clean.
     pub(crate) fn prefix(&self) -> (u64, u64) {
         (self.cache_key - self.appends, self.dirty_from)
     }
@@ -184,6 +185,7 @@ impl Content {
             let mut filter = EvictionFilter::default();
             self.located.retain(|_, _| filter.keeps());
         }
+        // Each requested chunk is a hole, unless the reply has something for it below.
         for number in first.raw()..first.raw().saturating_add(count) {
             self.located.insert(ChunkIndex::from_raw(number), Location::Hole);
         }
@@ -226,7 +228,11 @@ impl Content {
         let older = !has_diverged && known_version.is_some_and(|known| attr.content_version < known);
         // The stamps cannot order overlapping requests, such as a `chmod` during write-back.
         let is_later = self.attr.is_some_and(|known| attr.ctime > known.ctime);
-        if older || (!newer && !is_local && !is_later && self.reply_stamp > request_stamp) {
+        // Under the same version, attributes that were requested before the cached ones arrived may be outdated. They
+        // are accepted only with a later change time, or as the reply to a local change.
+        let overlaps_cached = self.reply_stamp > request_stamp;
+        let is_known_current = newer || is_local || is_later;
+        if older || (overlaps_cached && !is_known_current) {
             return false;
         }
         // The cached content stays valid under the same version, and under the next if this client's change made it.
@@ -245,9 +251,11 @@ impl Content {
             self.others += 1;
         }
         if !is_local && stays_valid && self.attr.is_some_and(|known| known.size != attr.size) {
-            // The masters have recovered an open tail.
+            // The size has changed without a new version: the masters have recovered the length of data that a writer
+            // had not committed. The cached locations predate that.
             self.invalidate_locations();
         }
+        // Pages that were current stay so through this client's own change.
         if is_local && stays_valid && self.pages() == known_version {
             self.pages = Some(PageVersion::new(attr.content_version));
         }
@@ -259,12 +267,12 @@ impl Content {
     /// Records an open. Returns the state of the kernel's pages, and assumes that they are dropped unless they are
     /// valid.
     pub(crate) fn opened(&mut self, remembered: Option<u64>) -> Pages {
-        let now = self.attr.map(|attr| attr.content_version);
+        let current = self.attr.map(|attr| attr.content_version);
         let before = self.pages().or(remembered);
-        self.pages = now.map(PageVersion::new);
+        self.pages = current.map(PageVersion::new);
         match before {
             None => Pages::Unknown,
-            Some(_) if before == now => Pages::Right,
+            Some(_) if before == current => Pages::Right,
             Some(_) => Pages::Old,
         }
     }

@@ -21,13 +21,15 @@ impl File {
     /// Applies the result of an action. A returned error belongs to the operation that ran the action, and ends it;
     /// other errors are recorded for programs (see [`File::report_error`]).
     pub(crate) fn apply_event(&mut self, event: Event<Attributes>, at: EventTime) -> Result<(), ClientError> {
+        // This is only for the assertion below: the dirty bytes that must survive the event, if it is an outage.
         let bytes_at_risk =
             (cfg!(debug_assertions) && is_outage(&event) && !self.is_clean()).then(|| self.buffered());
         let had_deferred_commit = self.has_deferred_commit();
 
         let outcome = dispatch(self, event, at);
         if had_deferred_commit && !self.has_deferred_commit() {
-            // If the lease was lost, the masters recover the length, and another client may truncate the file.
+            // The deferred commit has been sent, or its lease was lost. In the latter case the masters recover the
+            // length, and another client may truncate the file, so the locally acknowledged length no longer counts.
             discard::drop_acked_length(self);
         }
 
@@ -48,7 +50,10 @@ impl File {
         let Some(lease) = self.leases.remove(&key.index) else { return };
         // If this erasure-coded chunk was left incomplete, the file stops erasure-coding its writes directly. A further
         // write would otherwise wait for this chunk, and for each later one left incomplete.
-        self.streams &= lease.code().is_none() || lease.pieces.are_all();
+        let is_left_incomplete = lease.code().is_some() && !lease.pieces.are_all();
+        if is_left_incomplete {
+            self.streams = false;
+        }
         if lease.failures.since.is_some() {
             if self.past_failures.len() >= FAILURE_HISTORIES_MAX {
                 let mut filter = EvictionFilter::default();
@@ -99,7 +104,8 @@ fn on_located(
     at: EventTime,
 ) -> Result<(), ClientError> {
     let (opened, chunks) = result?;
-    // Locations were invalidated while the request was in flight, and the reply could bring them back.
+    // The job's stamp is the generation of the locations when it began. If they have been invalidated since, the reply
+    // could bring stale ones back, so only its attributes are used.
     if job.request_stamp != file.content.location_generation() {
         file.take_attr(opened.attr, at.request_stamp(), at.reply_stamp(), ReplyTo::OtherRequest);
         return Ok(());

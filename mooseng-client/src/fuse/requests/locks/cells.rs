@@ -1,4 +1,7 @@
-//! Fences across cells: a lock may protect files in any cell, above all in the one that replaces its own.
+//! Lock calls in a mount with several cells, and the fencing of programs that have lost a lock.
+//!
+//! A *fenced* program's changes fail. A lock in one cell may protect files in any other, above all in a mirror that is
+//! promoted to replace that cell, so a lock that is lost in one cell fences the program in all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -83,7 +86,8 @@ impl FuseFs {
             && processes.ancestors(request.thread, now).any(|ancestor| holders.contains(&ancestor))
     }
 
-    /// Whether the caller has one of these files open. A job under `flock(1)` holds its lock without having asked for it.
+    /// Whether the caller has one of these files open. A job under `flock(1)` inherits the locked descriptor, and so
+    /// holds the lock without having made a lock call.
     fn shares_flock(&self, request: &Request, files: fn(&Locks) -> BTreeSet<InodeId>) -> bool {
         let files = self.client.locks.inspect(files);
         !files.is_empty()

@@ -19,6 +19,7 @@ pub(super) struct Descriptor {
 }
 
 impl Descriptor {
+    /// Packs the process into the upper half of the first word, and the descriptor's number into the lower half.
     pub(super) fn encode(&self) -> [u64; 2] {
         [u64::from(self.process) << 32 | self.number, self.identity.into()]
     }
@@ -30,12 +31,16 @@ impl Descriptor {
     /// Returns the descriptor of the `fcntl` call that `thread` waits in. `None` for an open file description lock, which
     /// outlives the descriptor, and if `/proc` does not tell.
     pub(super) fn of_call(process: u32, thread: u32) -> Option<Self> {
-        let read =
-            |_| fs::read_to_string(format!("/proc/{thread}/syscall")).inspect(|_| std::thread::yield_now());
-        let call = (0..READS_MAX)
-            .map(read)
-            .find(|call| !call.as_ref().is_ok_and(|call| call.starts_with("running")));
-        let number = posix_lock_call(&call?.ok()?)?;
+        let mut call = None;
+        for _ in 0..READS_MAX {
+            let line = fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
+            std::thread::yield_now();
+            if !line.starts_with("running") {
+                call = Some(line);
+                break;
+            }
+        }
+        let number = posix_lock_call(&call?)?;
         let identity = identity(&fs::read_to_string(format!("/proc/{thread}/fdinfo/{number}")).ok()?);
         Some(Self { process, number, identity })
     }
@@ -56,7 +61,8 @@ impl Descriptor {
             Ok(info) => identity(&info) != self.identity,
             Err(error) => error.kind() == ErrorKind::NotFound,
         };
-        // The first thread may have ended before the others.
+        // `/proc/PID` shows the descriptors of the first thread, which may have ended before the others. So the
+        // descriptor counts as closed only if no other thread has it either.
         is_closed_in(&format!("/proc/{process}"))
             && match fs::read_dir(format!("/proc/{process}/task")) {
                 Ok(tasks) => tasks.flatten().all(|task| is_closed_in(&task.path().to_string_lossy())),

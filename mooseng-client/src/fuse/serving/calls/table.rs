@@ -1,4 +1,7 @@
 //! The requests in progress: where each one runs, what it waits for, and when it is cancelled. Pure.
+//!
+//! To *cancel* a request is to raise its token, which ends its handler's waits. A request is *abandoned* once its reply
+//! has been taken away to send the kernel an error, although its handler may still be running.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -95,6 +98,7 @@ pub(super) struct Table<R> {
     offloaded: usize,
     offloaded_bytes: usize,
     abandoned: usize,
+    /// The number of requests so far, which is also the serial number of the latest.
     received: u64,
     write_backs: u64,
     phase: Phase,
@@ -171,14 +175,15 @@ impl<R> Table<R> {
     /// Workers stand in for stalled requests only, so a busy mount does not open ever more connections.
     pub(super) fn admit(&mut self, key: Key, bytes: usize, now: Duration) -> Result<Place, Duration> {
         let is_full = self.offloaded >= OFFLOADED_MAX || self.offloaded_bytes + bytes > OFFLOADED_BYTES_MAX;
+        // When the workers can take no more, the request runs on its reader even beyond `concurrency`.
         let place = if self.on_readers < self.concurrency || is_full {
             self.on_readers += 1;
             Place::Reader
         } else {
             // The times at which the requests that are not stalled yet will be.
             let stalls = || {
-                let times = self.entries().filter_map(|(_, entry)| Some(entry.admitted?.1 + STALLED));
-                times.filter(|time| *time > now)
+                let admitted = self.entries().filter_map(|(_, entry)| entry.admitted);
+                admitted.map(|(_, since)| since + STALLED).filter(|time| *time > now)
             };
             if stalls().count() >= self.concurrency {
                 return Err(stalls().min().unwrap_or(now));
@@ -195,6 +200,7 @@ impl<R> Table<R> {
 
     /// Removes a request whose handler has returned. Returns the reply if it is unsent.
     pub(super) fn remove(&mut self, key: Key) -> Option<R> {
+        // The slot may be empty, or have been reused for a later request.
         self.entry(key)?;
         let entry = self.slots[key.slot].take()?;
         match entry.admitted {
@@ -246,8 +252,8 @@ impl<R> Table<R> {
 
     /// Records the kernel's interrupt of request `id`. Returns `false` if that request is not recorded.
     pub(super) fn interrupt(&mut self, id: u64) -> bool {
-        let is_it = |entry: &&mut Entry<R>| entry.request.id == id && !entry.is_abandoned;
-        let Some(entry) = self.slots.iter_mut().flatten().find(is_it) else { return false };
+        let is_target = |entry: &&mut Entry<R>| entry.request.id == id && !entry.is_abandoned;
+        let Some(entry) = self.slots.iter_mut().flatten().find(is_target) else { return false };
         let follows_cancellation = |(thread, at): &(u32, Duration)| {
             *thread == entry.request.thread && entry.received < *at + EXIT_WINDOW
         };
@@ -301,6 +307,7 @@ impl<R> Table<R> {
         let cancelled = *entry.cancelled.get_or_insert(now);
         let Request { thread, kind, objects, .. } = entry.request.clone();
         match &kind {
+            // Without a deadline there was no interrupt, so this is read-ahead that has been given up.
             Kind::ReadPages(range) if entry.deadline.is_none() => {
                 remember(&mut self.failed_ranges, (objects[0], range.clone()));
             }
@@ -396,10 +403,10 @@ impl<R> Table<R> {
 
     /// Whether a write-back request among the first `received` is still in progress, in `cell` if it is given.
     pub(super) fn has_write_back_among(&self, received: u64, cell: Option<CellId>) -> bool {
-        let is_it = |request: &Request| {
+        let is_write_back = |request: &Request| {
             request.kind == Kind::WriteBack && cell.is_none_or(|cell| cell == request.cell())
         };
-        self.entries().any(|(key, entry)| key.serial <= received && is_it(&entry.request))
+        self.entries().any(|(key, entry)| key.serial <= received && is_write_back(&entry.request))
     }
 }
 
@@ -422,7 +429,8 @@ fn condition<R>(
         (None, Kind::ReadPages(range)) if age >= READ_AHEAD_TIMEOUT + link_allowance => {
             (!is_repeated(failed, objects[0], range)).then_some(Condition::Always)
         }
-        // A dying process may have taken its signal before it closes its files.
+        // The kernel sends no interrupt for direct I/O, nor for a close by a dying process that has taken its signal
+        // already. Only `/proc` shows that such a caller was killed.
         (None, _) => ((*is_direct || *kind == Kind::Flush) && age >= GRACE).then_some(Condition::Killed),
     }
 }

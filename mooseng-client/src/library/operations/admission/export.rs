@@ -85,6 +85,8 @@ impl Admission {
 
     /// Whether a change may be acknowledged before the masters have checked it.
     pub(crate) fn may_defer_changes(&self) -> bool {
+        // Under squash the masters check permissions, and could refuse a change that was acknowledged already, unless
+        // the caller has made the same checks.
         let is_safe = |confined: &Confined| {
             confined.is_checked.load(Ordering::Acquire) || confined.shared.export().squash == Squash::None
         };
@@ -128,7 +130,8 @@ impl Admission {
     /// Drops what this client and the kernel have cached under earlier options.
     fn apply_export(&self, confined: &Confined) {
         let generation = confined.shared.export().generation;
-        if confined.cached_for.fetch_max(generation, Ordering::AcqRel) < generation {
+        let previous = confined.cached_for.fetch_max(generation, Ordering::AcqRel);
+        if previous < generation {
             self.meta_cache.enter().new_epoch();
         }
     }

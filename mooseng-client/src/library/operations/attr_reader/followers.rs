@@ -27,6 +27,7 @@ impl AttrReader {
         parent: InodeId,
         name: &FileName,
     ) -> Result<Option<(Attributes, Duration)>> {
+        // Only the ordinary path looks up `.snapshots`.
         if crate::common::types::is_unlisted(name) {
             return Ok(None);
         }
@@ -68,7 +69,8 @@ impl AttrReader {
         }
         let requested_at = self.meta_cache.stamp();
         match self.accept(inode, read()?, requested_at) {
-            // The caller has got the inode from somewhere, so it may be newer than the follower's state.
+            // The caller knows the inode, which may have been created after the follower's state. So the follower's
+            // "not found" proves nothing, and the leader decides.
             None | Some(FollowerAnswer { result: Err(FsError::NotFound), .. }) => Ok(None),
             Some(FollowerAnswer { result, until }) => Ok(Some(Answered { value: result?, until })),
         }
@@ -84,10 +86,11 @@ impl AttrReader {
 
     /// Whether a follower may answer for an object: the level allows it, and this client buffers no changes of it.
     fn may_ask_follower(&self, inode: InodeId) -> bool {
-        self.masters.has_weak_level() && self.inodes.get(inode).is_none() && {
-            let now = self.meta_cache.now();
-            !self.meta_cache.enter().is_delegated(inode, now)
+        if !self.masters.has_weak_level() || self.inodes.get(inode).is_some() {
+            return false;
         }
+        let now = self.meta_cache.now();
+        !self.meta_cache.enter().is_delegated(inode, now)
     }
 
     /// Drops an answer about an object that has changed here meanwhile, and applies the configured cache timeouts.

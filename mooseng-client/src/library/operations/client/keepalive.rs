@@ -1,4 +1,6 @@
 //! The keep-alive thread: renews the session and its read leases, tracks the leader, and releases idle write leases.
+//!
+//! All read leases of a client belong to one *epoch*. They all end when a new epoch begins.
 
 mod control;
 
@@ -118,7 +120,7 @@ pub(crate) fn run(
             | Err(RecvTimeoutError::Timeout) => {}
         }
 
-        // Recalls may wait for these.
+        // Other clients' recalls may be waiting for deferred commits and for quota credit, so those go first.
         let now = client.clock.monotonic();
         client.data_sync.send_deferred_commits(now);
         client.quotas.return_due(now);
@@ -188,7 +190,8 @@ impl KeepAlive<'_> {
         }
         let has_unleased = client.inodes.opens().take_unleased();
         let has_failed = self.revalidation_failed.swap(false, Ordering::AcqRel);
-        if !has_unleased && !has_failed && epoch == self.revalidated_epoch {
+        let is_due = has_unleased || has_failed || epoch != self.revalidated_epoch;
+        if !is_due {
             return;
         }
         self.revalidated_epoch = epoch;
@@ -198,8 +201,10 @@ impl KeepAlive<'_> {
         let revalidate = move || {
             let is_same_epoch =
                 || for_job.meta_cache.are_leased() && for_job.meta_cache.enter().epoch() == epoch;
+            // The pass stops when the read leases end or no master replies, and a later round repeats it.
             let mut loaded = open.into_iter().filter_map(|inode| for_job.inodes.get(inode));
-            if !loaded.all(|inode| is_same_epoch() && for_job.attrs.revalidate(&inode)) {
+            let is_complete = loaded.all(|inode| is_same_epoch() && for_job.attrs.revalidate(&inode));
+            if !is_complete {
                 failed.store(true, Ordering::Release);
             }
         };
@@ -260,7 +265,8 @@ impl KeepAlive<'_> {
 
     /// Adds the open files and the delegations to a keep-alive.
     fn list_files(&self, client: &Client, request: &mut schema::ResumeSessionRequest) {
-        // A new epoch confirms that everything cached in the previous one is invalidated.
+        // The leader takes a new epoch as proof that everything cached in the previous one is invalidated. So this
+        // first waits, briefly, for the kernel's invalidations.
         client.meta_cache.await_pass(client.meta_cache.pass_needed(), INVALIDATION_WAIT);
         let open = client.inodes.list_open();
         request.open_inodes = open.inodes.iter().map(|inode| inode.raw()).collect();
@@ -351,7 +357,9 @@ impl KeepAlive<'_> {
         let must_list = self.reported_for != Some(scope) || !client.inodes.opens().list_holds();
         let flushed = self.masters.cell().gate.flushed();
         let is_due = self.is_due(client, session.timeout, now);
-        if !must_list && !is_due && flushed == self.flushed && !client.meta_cache.wants_renewal() {
+        let has_flush_to_report = flushed != self.flushed;
+        let must_send = must_list || is_due || has_flush_to_report || client.meta_cache.wants_renewal();
+        if !must_send {
             return None;
         }
 
@@ -406,8 +414,8 @@ impl KeepAlive<'_> {
     }
 }
 
-/// Applies a keep-alive that was `sent` at that time. The read leases are extended afterwards, because they determine how
-/// long the reservation is valid.
+/// Applies the reply to a keep-alive that was `sent` at that time. The reply reserves space for write-back, and that
+/// reservation is valid for as long as the read leases are. So the caller extends them only after this.
 fn apply_reply(client: &Client, reply: &schema::ResumeSessionReply, sent: Duration, timeout: Duration) {
     client.masters.kept_alive();
     let quotas = reply.quotas.as_ref().map(pb::QuotaNotice::parse).unwrap_or_default();

@@ -1,4 +1,7 @@
 //! Writes back closed files whose content has a place among the delegated operations (docs/design/small-files.md).
+//!
+//! A *content* is the data and attributes of a small new file. Its place in the queue orders it before the renames and
+//! removals that follow the close. A content that cannot be sent that way *falls back* to the ordinary write path.
 
 use std::sync::Arc;
 
@@ -15,7 +18,8 @@ use crate::runtime::held_slot::SmallFile;
 use crate::runtime::op_queue::ContentHost;
 
 impl ClosedFiles {
-    /// Whether closed files get a place in the queue of delegated operations.
+    /// Whether closed files get a place in the queue of delegated operations. This also turns that on, once the masters
+    /// support it.
     pub(super) fn orders_contents(&self) -> bool {
         let queue = self.masters.op_queue();
         if self.masters.supports_packed() {
@@ -82,7 +86,8 @@ impl ClosedFiles {
         };
         match self.small_files.begin_content(&inode) {
             Some(file) if !inode.lock().file.has_untaken_data() => return Some(file),
-            // A later rename must not follow a part of the content.
+            // The file has more data than was taken. A later rename must not follow only a part of the content, so the
+            // taken part is given back.
             Some(file) => self.end(file, SmallOutcome::Withdrawn, self.meta_cache.stamp()),
             None => self.finish_or_fall_back(&inode),
         }
@@ -102,11 +107,14 @@ impl ClosedFiles {
 
     /// Ends the write-back of a closed file, whose content is durable or lost.
     pub(super) fn finish_content(&self, id: InodeId) {
-        let evicted = || (self.inodes.kept_losses().damage(id).is_some(), false);
-        let (is_lost, is_unreported) = self.inodes.get(id).map_or_else(evicted, |inode| {
-            let core = inode.lock();
-            (core.file.damage().is_some(), core.file.has_unreported_losses())
-        });
+        let (is_lost, is_unreported) = match self.inodes.get(id) {
+            Some(inode) => {
+                let core = inode.lock();
+                (core.file.damage().is_some(), core.file.has_unreported_losses())
+            }
+            // The file has been evicted, which has kept the record of any damage.
+            None => (self.inodes.kept_losses().damage(id).is_some(), false),
+        };
         if is_unreported {
             self.dirty_files.shared.record_loss();
         }
@@ -126,6 +134,7 @@ impl ClosedFiles {
 impl ContentHost for ClosedFiles {
     fn store(self: Arc<Self>, inodes: Vec<InodeId>) {
         let files = inodes.into_iter().filter_map(|id| self.take_content(id));
+        // `packed` are the contents that must go to chunkservers before the masters get them.
         let (ready, mut packed): (Vec<_>, Vec<_>) = files.partition(SmallFile::is_ready);
         self.masters.op_queue().stored(ready);
         if packed.is_empty() {
@@ -161,7 +170,8 @@ impl ContentHost for ClosedFiles {
         let Some(inode) = self.inodes.get(file.inode).filter(|inode| !file.is_fenced(inode)) else {
             return false;
         };
-        // A contended delegation is given up before the checks below, so that nothing is buffered under it after them.
+        // A delegation that another client will probably recall is returned with the content, if nothing else is
+        // buffered under it. It is given up before that check, so that nothing can be buffered after the check.
         let is_given_up = self.meta_cache.enter().undelegate_if_contended(inode.id, self.meta_cache.now());
         self.small_files.refresh_content(&inode, file);
         let is_complete = || !inode.lock().file.has_untaken_data();

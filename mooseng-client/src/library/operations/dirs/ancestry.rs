@@ -31,6 +31,7 @@ impl Directories {
         }
     }
 
+    /// Whether a directory is `root` or lies below it.
     fn descends(&self, mut directory: InodeId, root: InodeId) -> Result<bool> {
         for _ in 0..DEPTH_MAX {
             if directory == root {
@@ -47,6 +48,7 @@ impl Directories {
     /// Searches a tree, depth first, for a file that records no directory: it has had several links, or is older than
     /// format version 16.
     fn search(&self, root: InodeId, file: InodeId) -> Result<bool> {
+        // Each page that is still to be read is a directory and a cookie. Cookie 0 is the start of a listing.
         let mut pages = vec![(root, 0)];
         while let Some((directory, cookie)) = pages.pop() {
             interrupt::check()?;

@@ -26,8 +26,9 @@ impl Handles {
         let needs_commit = {
             let mut core = inode.lock();
             core.last_used = self.clock.monotonic();
-            // A deferred commit is already scheduled.
-            !(core.file.is_clean() || core.file.owes_only_deferred_commit()) || !core.attrs.is_sent()
+            // A deferred commit is already scheduled, so it needs no other.
+            let is_data_settled = core.file.is_clean() || core.file.owes_only_deferred_commit();
+            !is_data_settled || !core.attrs.is_sent()
         };
         let (is_batch_full, was_last_handle) = {
             let mut opens = self.inodes.opens();
@@ -72,7 +73,11 @@ impl Handles {
         if !self.masters.timers().is_wan() {
             return self.inodes.release_closed();
         }
-        if self.inodes.opens().idle() == 0 || self.is_releasing.swap(true, Ordering::AcqRel) {
+        if self.inodes.opens().idle() == 0 {
+            return;
+        }
+        let was_releasing = self.is_releasing.swap(true, Ordering::AcqRel);
+        if was_releasing {
             return;
         }
         let this = Arc::clone(self);

@@ -1,4 +1,8 @@
 //! Waits for closes that the kernel has yet to report, before a lock of this mount refuses a call here or elsewhere.
+//!
+//! A close releases locks, but may return before the mount has handled the kernel's report of it. A call that follows
+//! the close must not be refused by such a lock. For another client's call, the leader first sends the holder a
+//! *probe*, which asks whether its locks still stand.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +51,9 @@ impl LockService {
         let until = self.clock.monotonic() + POLL;
         self.close_waiters.try_submit(move || {
             service.wait_while(until, REPORT_CHECKS, || service.may_be_closed(inode, None));
-            if service.wait_while(until, usize::MAX, || service.inspect(|locks| locks.is_releasing(inode)))
+            let are_releases_done =
+                service.wait_while(until, usize::MAX, || service.inspect(|locks| locks.is_releasing(inode)));
+            if are_releases_done
                 && let Err(error) = service.masters.locks().answer_probe(inode, ticket)
             {
                 tracing::debug!(%inode, %error, "failed to confirm locks; the leader will ask again");

@@ -24,7 +24,9 @@ impl Names {
             self.admission.removable()?
         };
         self.closed_files.flush_closed(None)?;
-        replacement.new.map(|new| self.complete_unnamed(new)).transpose()?;
+        if let Some(new) = replacement.new {
+            self.complete_unnamed(new)?;
+        }
         let _spent = replacement.new.map(|new| self.quotas.for_link(new, parent)).transpose()?;
         let _removal = self.begin_removal(self.cached_target(parent, name))?;
         let replaced = self.change_names([parent; 2], || {
@@ -64,6 +66,7 @@ impl Names {
         mode: RenameMode,
     ) -> Result<()> {
         match mode {
+            // No file of this client has dirty or lost data.
             _ if self.inodes.is_empty() => Ok(()),
             RenameMode::NoReplace => Ok(()),
             RenameMode::Replace => self.secure(from, to),
@@ -79,7 +82,9 @@ impl Names {
             None => self.inodes.kept_losses().damage(moved),
         };
         let dirty = loaded.as_ref().filter(|inode| !inode.lock().file.is_durable());
-        if (dirty.is_none() && damage().is_none()) || self.resolve(to)?.is_none() {
+        let is_intact_and_durable = dirty.is_none() && damage().is_none();
+        // If nothing is at `to`, the rename destroys nothing.
+        if is_intact_and_durable || self.resolve(to)?.is_none() {
             return Ok(());
         }
         if let Some(inode) = dirty {

@@ -29,7 +29,8 @@ static HELPERS: AtomicUsize = AtomicUsize::new(0);
 /// Under a rate limit, one call copies what the limit allows in this time.
 const LIMITED_STEP: Duration = Duration::from_millis(250);
 
-/// Where a copy has ended early, and why: `Ok` at the end of the source, and under a rate limit.
+/// The offset in the target at which a copy has ended early, and why. The result is `Ok` if nothing has failed: the
+/// source has ended, or a rate limit applies.
 type Stop = (u64, Result<()>);
 
 impl Ranges {
@@ -52,6 +53,7 @@ impl Ranges {
         self.writer.check_growth(target, Some(to), length)?;
         match (Transfer { ranges: self, source, target, shift: from.wrapping_sub(to) }).copy(to..end) {
             Ok(()) => Ok(length),
+            // An error is reported only if nothing was copied. Otherwise the call returns a short count.
             Err((at, Err(error))) if at == to => Err(error),
             Err((at, _)) => Ok(at - to),
         }
@@ -93,6 +95,7 @@ impl Segment {
 }
 
 impl Transfer<'_> {
+    /// Copies up to the first chunk boundary, then shares as many chunks as possible, and copies the rest.
     fn copy(&self, range: Range<u64>) -> std::result::Result<(), Stop> {
         let mut at = range.end.min(range.start.next_multiple_of(CHUNK_SIZE));
         self.copy_bytes(range.start..at)?;
@@ -141,14 +144,12 @@ impl Transfer<'_> {
         // A partial last chunk can be shared only if both files end with it.
         let ends_both = from + wanted == source_size && range.start + wanted >= target_size;
         let length = if ends_both { wanted } else { wanted - wanted % CHUNK_SIZE };
-        // A small copy is faster than a log entry, but a clone must not take space.
+        // Sharing costs a log entry, which is slower than copying a small file. A clone must not take space, so it
+        // shares whatever is too large to be inline.
         let is_clone = self.source.is_in_snapshot() || self.source.prefers_sharing.load(Ordering::Relaxed);
         let is_worthwhile = source_size >= if is_clone { INLINE_MAX + 1 } else { PIECE_SIZE };
-        if length == 0
-            || !is_worthwhile
-            || source.id == target.id
-            || !(from | range.start).is_multiple_of(CHUNK_SIZE)
-        {
+        let are_aligned = from.is_multiple_of(CHUNK_SIZE) && range.start.is_multiple_of(CHUNK_SIZE);
+        if length == 0 || !is_worthwhile || source.id == target.id || !are_aligned {
             return Ok(None);
         }
         ranges.closed_files.flush_closed(Some(source.id))?;
@@ -204,6 +205,7 @@ impl Transfer<'_> {
         let failure = ranges.masters.failure();
         let segment =
             Segment { state: Mutex::new((range, None)), starts_chunk, has_failed: AtomicBool::new(false) };
+        // This thread copies too, so it wants one helper fewer than the pieces that may be in flight.
         let wanted = pieces.min(ranges.masters.timers().smallest_window()).saturating_sub(1);
         let claimed_by_others = HELPERS.fetch_add(wanted, Ordering::Relaxed);
         let helpers = wanted.min(HELPERS_MAX.saturating_sub(claimed_by_others));
@@ -225,7 +227,8 @@ impl Transfer<'_> {
             // This commits a complete erasure-coded chunk.
             ranges.executor.flush_in_background(&self.target.inode);
         }
-        segment.state.lock().1.take().map_or(Ok(()), Err)
+        let (_, stop) = segment.state.into_inner();
+        stop.map_or(Ok(()), Err)
     }
 
     fn copy_pieces(&self, segment: &Segment) {
@@ -274,8 +277,10 @@ impl Transfer<'_> {
         };
         // The lease is also taken for a piece that the client copies: the first to arrive decides on erasure coding.
         let Some(job) = ranges.executor.run(inode, begin)? else { return Ok(false) };
-        // The file's locks may have been revoked during the wait; the client's write then fails.
-        // Only the client notices if a snapshot is removed and its chunk is written during the copy.
+        // The servers are not asked, and `outcome` is `None`, in three cases:
+        // - There are no `spans`, because only the client can read the piece.
+        // - The file's locks were revoked during the wait. The client's own write then fails.
+        // - The source is in a snapshot. Only the client notices if that is removed and its chunk is written meanwhile.
         let outcome = match spans {
             Some(spans)
                 if self.target.check_fence().is_ok() && !snapshot::is_in_range(self.source.inode.id) =>
@@ -298,7 +303,9 @@ impl Transfer<'_> {
             Some(CopyOutcome::Unknown | CopyOutcome::Voided) => Some(job),
         };
         self.written(core);
-        unfinished.map_or(Ok(()), |job| self.redo(job))?;
+        if let Some(job) = unfinished {
+            self.redo(job)?;
+        }
         Ok(true)
     }
 
@@ -323,7 +330,8 @@ impl Transfer<'_> {
         Ok(())
     }
 
-    /// Records a change of the target. It may have nothing in the write buffer, which would schedule its write-back.
+    /// Records a change of the target, and schedules its write-back. Buffered data would do that, but a copy on the
+    /// servers buffers none.
     fn written(&self, mut core: InodeGuard<'_>) {
         let now = self.ranges.clock.monotonic();
         self.target.mark_written();

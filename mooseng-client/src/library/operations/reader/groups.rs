@@ -43,12 +43,13 @@ impl Reader {
             let group = self.masters.contents.lock().begin_group(attr.inode, until);
             if let Some(group) = group {
                 let fetch = Fetch { reader: Arc::clone(self), files: group.files };
+                // If the queue is full, `fetch` is dropped, so no reader waits for it.
                 self.fetchers.workers.try_submit(move || fetch.run(group.goal));
             }
         }
         let mut contents = self.masters.contents.lock();
         while let Some(until) = contents.awaited_until(attr.inode) {
-            // On a slow link, a read of its own would only fetch the file a second time.
+            // The wait is longer on a slow link, where a separate read would only fetch the file a second time.
             let wait = (until + self.chunks.link_allowance()).saturating_sub(self.clock.monotonic());
             let is_pending = |contents: &mut Contents| contents.awaited_until(attr.inode).is_some();
             if wait.is_zero() || interrupt::check().is_err() {
@@ -56,7 +57,9 @@ impl Reader {
             }
             let waited =
                 self.group_fetched.wait_while_for(&mut contents, is_pending, wait.min(POLL_INTERVAL));
-            if waited.timed_out() && wait <= POLL_INTERVAL && self.chunks.link_allowance().is_zero() {
+            // The time is up once the last slice of the wait has passed, unless a slow link extends it.
+            let is_time_up = waited.timed_out() && wait <= POLL_INTERVAL;
+            if is_time_up && self.chunks.link_allowance().is_zero() {
                 break;
             }
         }

@@ -33,6 +33,7 @@ impl Reader {
             && let Some(data) = self.seek_as_known(inode, at, Whence::Data)?.filter(|data| *data < range.end)
             && let Some(hole) = self.seek_as_known(inode, data, Whence::Hole)?
         {
+            // The data may have become a hole between the two searches, and the loop must still advance.
             at = hole.clamp(data + 1, range.end);
             bytes += at - data;
         }
@@ -44,7 +45,8 @@ impl Reader {
         let mut at = offset;
         loop {
             self.masters.check_wait()?;
-            // The dirty blocks are taken first, so that any that a commit cleans meanwhile are in the map.
+            // The masters' map shows the committed data of one section of the file. The dirty blocks are taken before
+            // it is fetched, so a block that a commit cleans meanwhile is in one of the two.
             let (size, dirty, known) = {
                 let core = inode.lock();
                 (core.file.size(), seek::dirty_blocks(&core.file, at), seek::data_map(&core.file, at))
@@ -68,6 +70,7 @@ impl Reader {
     pub(crate) fn fetch_data_map(&self, inode: &Inode, offset: u64) -> Result<Arc<DataMap>> {
         let requested_at = self.meta_cache.next_stamp();
         let map = Arc::new(self.masters.files().map_data(inode.id, offset)?);
+        // The result is not needed, but the call passes the attributes to the file's local state.
         self.inodes.visible(map.attr, requested_at);
         seek::cache_data_map(&mut inode.lock().file, Arc::clone(&map));
         Ok(map)

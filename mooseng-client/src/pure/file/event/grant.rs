@@ -18,6 +18,7 @@ pub(super) fn on_reply(
     result: Result<Granted<Attributes>, ClientError>,
     at: EventTime,
 ) -> Result<(), ClientError> {
+    // The lease has ended or been replaced while the request was in flight.
     if file.lease(key).is_none() {
         return Ok(());
     }
@@ -40,7 +41,7 @@ fn on_granted(file: &mut File, index: ChunkIndex, granted: Granted<Attributes>, 
         punch::end_holes_at(file, attr.size);
     }
 
-    // Another client may have had the chunk since this one last did.
+    // `Reset` means that another client may have had the chunk since this one last did.
     if let GrantEffect::Reset { lost: has_lost_data } = effect {
         if has_lost_data {
             discard::drop_acked_length(file);
@@ -49,7 +50,8 @@ fn on_granted(file: &mut File, index: ChunkIndex, granted: Granted<Attributes>, 
         fence::check_chunk(file, index);
 
         // Appended data was placed at the old end of the file, which may have moved or been lost.
-        let has_dropped_appends = (has_lost_data || !is_unchanged) && file.buffer.discard_appended(index);
+        let may_be_misplaced = has_lost_data || !is_unchanged;
+        let has_dropped_appends = if may_be_misplaced { file.buffer.discard_appended(index) } else { false };
         if has_lost_data || has_dropped_appends {
             file.losses.note(Loss::LeaseTaken);
         }
@@ -70,6 +72,7 @@ fn on_error(
     let time_limit = file.options.patience;
     let lease = file.lease_of(index);
     if lease.has_reported_shortage() && error.is(FsError::NoSpace) {
+        // The data is sent once more, because overwrites may still fit on the full servers.
         lease.space_refused();
         return Ok(());
     }
@@ -84,13 +87,14 @@ fn on_error(
         file.leases.remove(&index);
     }
 
-    // The write was allowed when it was accepted, so its data goes to `lost+found`.
+    // The right to write has been withdrawn since the data was accepted, so the data goes to `lost+found`.
     if let ClientError::Refused(refusal) = error
         && fence::is_withdrawn(file, *refusal)
     {
         file.fence.rescue(file.buffer.overlay(index.start(), CHUNK_SIZE));
     }
-    if file.buffer.discard_chunk(index) {
+    let had_dirty_data = file.buffer.discard_chunk(index);
+    if had_dirty_data {
         let loss = match error {
             ClientError::Refused(FsError::NoSpace) => Loss::Unwritable(ChunkCause::Full),
             other => discard::loss_of(other),

@@ -1,4 +1,6 @@
 //! Fences what this client has buffered under locks that it has lost, and acknowledges their revocation.
+//!
+//! To *fence* data, queued changes or a handle is to make them fail, so that nothing overwrites the next holder's work.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,7 +25,9 @@ impl LockCaches {
         let mut sessions_lost = masters.sessions_lost();
         self.locks.record_session();
         move || {
-            while let Some((heard, this)) = masters.revocations.next().zip(weak.upgrade()) {
+            while let Some(heard) = masters.revocations.next()
+                && let Some(this) = weak.upgrade()
+            {
                 match this.handle_revocations(&mut sessions_lost) {
                     Ok(()) => {
                         masters.revocations.handled(heard);
@@ -48,7 +52,8 @@ impl LockCaches {
             tracing::warn!(inode = %id, "another cell has taken over; programs that had locked this file must close it");
             let Some(inode) = self.inodes.get(id) else { continue };
             let core = inode.lock();
-            // A deposed primary still accepts dirty data, and keeps it in `lost+found`.
+            // A deposed primary still accepts dirty data, and keeps it in `lost+found`. So only the handles of a clean
+            // file are fenced here.
             if core.file.is_clean() {
                 inode.fence_handles();
             }
@@ -85,15 +90,15 @@ impl LockCaches {
         let (programs, revoked) = self.locks.update(|state, now| {
             (state.locks.dependents(id, |changes| queue.is_sent(changes)), state.locks.revoke(id, now))
         });
-        let has_lost_data = self.inodes.get(id).is_some_and(|inode| {
+        let mut has_lost_data = false;
+        if let Some(inode) = self.inodes.get(id) {
             let mut core = inode.lock();
-            let is_affected = revoked.was_locked || !core.file.is_clean();
-            if is_affected {
+            has_lost_data = revoked.was_locked || !core.file.is_clean();
+            if has_lost_data {
                 inode.fence_handles();
                 core.file.locks_revoked();
             }
-            is_affected
-        });
+        }
         let has_lost_names = !programs.is_empty() && queue.fence(&programs);
         self.masters.revocations.fence(id, has_lost_data, &programs);
         self.meta_cache.invalidate([id]);
