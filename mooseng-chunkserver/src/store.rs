@@ -434,12 +434,13 @@ fn index_disk(
     let recovered = found.iter().filter(|found| found.dirty).count();
     let may_have_lost_writes = !disk.kept_all_writes();
     for found in found.into_iter().chain(recovery::records::records(disk)) {
-        let chunk = match Chunk::found(&found, Arc::clone(disk), Arc::clone(open_copies), may_have_lost_writes) {
-            Ok(chunk) => Arc::new(chunk),
-            Err(StoreError::Disk { source, .. }) => return Err(source),
-            // The copy has been moved aside and reported.
-            Err(_) => continue,
-        };
+        let chunk =
+            match Chunk::found(&found, Arc::clone(disk), Arc::clone(open_copies), may_have_lost_writes) {
+                Ok(chunk) => Arc::new(chunk),
+                Err(StoreError::Disk { source, .. }) => return Err(source),
+                // The copy has been moved aside and reported.
+                Err(_) => continue,
+            };
         if let Some(other) = index.get(found.replica) {
             // A power cut may have restored the old name of a copy that moved to another disk.
             // The higher version wins, and of two equal ones the copy that is not in doubt.

@@ -267,11 +267,7 @@ fn check_ports_are_free(nodes: &[Node], remedy: &str) -> anyhow::Result<()> {
         let address = &node.address;
         let is_in_use = std::net::TcpListener::bind(address)
             .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse);
-        ensure!(
-            !is_in_use,
-            "{} cannot listen on {address}: the port is in use. {remedy}",
-            node.name
-        );
+        ensure!(!is_in_use, "{} cannot listen on {address}: the port is in use. {remedy}", node.name);
     }
     Ok(())
 }

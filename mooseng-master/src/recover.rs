@@ -137,7 +137,11 @@ fn read_plan(config: &Config, opened: &Opened, cell: CellId) -> anyhow::Result<P
     let Recovered { hard_state, purged, entries } = recovered;
     let last = entries.last().map_or(*purged, |entry| (entry.index, entry.term));
     let (last_index, last_term) = last;
-    ensure!(last_index > 0, "{} holds no group of masters: this master never joined one", config.data.display());
+    ensure!(
+        last_index > 0,
+        "{} holds no group of masters: this master never joined one",
+        config.data.display()
+    );
     let mut group = known_group(state, &config.peers);
     for entry in entries.iter().filter(|entry| entry.index > state.applied_index()) {
         if entry.kind != COMMAND {

@@ -251,7 +251,8 @@ impl Delta {
             bytes += self.reply_bytes(step);
             bytes <= bytes_max
         });
-        within_limit.filter(|step| step.replica == next.replica)
+        within_limit
+            .filter(|step| step.replica == next.replica)
             .take(AHEAD_MAX)
             .map(|step| self.request_for(step))
             .collect()

@@ -130,7 +130,8 @@ impl<'a> Backups<'a> {
             let helps = |archive: &Archive<'_>| exceeds_share || archive.dir.0.root() == dir.0.root();
             // Position 0 is the newest archive.
             let Some(at) = archives.iter().rposition(helps).filter(|at| *at > 0) else {
-                let why = if exceeds_share { "two backups exceed backup_space" } else { "its disks are full" };
+                let why =
+                    if exceeds_share { "two backups exceed backup_space" } else { "its disks are full" };
                 return Err(io::Error::other(why));
             };
             let oldest = archives.remove(at);

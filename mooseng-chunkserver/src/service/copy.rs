@@ -138,7 +138,8 @@ impl RangeCopy {
                 let mut shard = memory(data.len() / usize::from(code.data()));
                 encode(code, replica.index(), data, &mut shard).map(|()| shard)
             };
-            let shard = self.code.map(|code| make_shard(code).ok_or_else(|| rejected("the code"))).transpose()?;
+            let shard =
+                self.code.map(|code| make_shard(code).ok_or_else(|| rejected("the code"))).transpose()?;
             request.checksums =
                 checksum::of_range(replica, request.offset.into(), shard.as_deref().unwrap_or(data));
             Ok(Write { server, request, shard })

@@ -197,11 +197,13 @@ impl Quarantine {
 
     /// Deletes up to `max` expired copies or bundles, in expiry order. Returns the number of copies.
     pub(super) fn delete_expired(&self, now_unix_s: u64, max: usize) -> io::Result<usize> {
-        let file_expiries: Vec<_> = self.lock().entries.keys().take(max).map(|entry| entry.until_unix_s).collect();
+        let file_expiries: Vec<_> =
+            self.lock().entries.keys().take(max).map(|entry| entry.until_unix_s).collect();
         // Files and bundles share the limit. A bundle is deleted if it has expired, and fewer than `max` bundles and
         // files expire before it.
         let is_among_first = |(earlier_bundles, until): &(usize, u64)| {
-            *until <= now_unix_s && earlier_bundles + file_expiries.partition_point(|other| other <= until) < max
+            *until <= now_unix_s
+                && earlier_bundles + file_expiries.partition_point(|other| other <= until) < max
         };
         let due_bundles =
             self.bundles.first_expiries(max).into_iter().enumerate().take_while(is_among_first).count();

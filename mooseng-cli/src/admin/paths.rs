@@ -167,7 +167,8 @@ pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
     }
     // A mount may show any directory of the file system. Its inode number leads to its path from the root.
     let top_inode = mount.metadata().with_context(|| output::path(&mount))?.ino();
-    let mounted = while_scanning(&cells.owner(top_inode), "finding the mounted directory", || cells.path_of(top_inode));
+    let mounted =
+        while_scanning(&cells.owner(top_inode), "finding the mounted directory", || cells.path_of(top_inode));
     let full = mounted.with_context(|| output::path(&mount))?.join(below);
     Ok(normalize(&full).as_os_str().as_bytes().to_vec())
 }

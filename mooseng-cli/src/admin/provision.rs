@@ -187,7 +187,8 @@ pub(crate) fn fetch_token_key(path: &Path, masters: &[String]) -> anyhow::Result
             Err(error) => last_error = error.into(),
         }
     }
-    Err(last_error.context(format!("{} lacks the token key; repeat the command with --force", output::path(path))))
+    Err(last_error
+        .context(format!("{} lacks the token key; repeat the command with --force", output::path(path))))
 }
 
 /// Updates the policy in a client's identity file, and renews its certificate if that is due. Returns whether it has

@@ -158,7 +158,8 @@ pub(super) fn run(call: &Call<'_>) -> Result<ExitCode> {
             ('S', "mfssubfolder="),
             ('s', "threads=1"),
         ];
-        options.extend(keys.iter().filter(|(known, _)| known == letter).map(|(_, key)| format!("{key}{value}")));
+        options
+            .extend(keys.iter().filter(|(known, _)| known == letter).map(|(_, key)| format!("{key}{value}")));
         if *letter == 'o' {
             options.extend(value.split(',').map(str::to_owned));
         }

@@ -72,7 +72,8 @@ impl Numbers {
 pub(super) fn parse(text: &str) -> Option<u64> {
     let (number, prefix) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let prefix = prefix.strip_suffix('B').unwrap_or(prefix);
-    let (power, _) = (0..).zip(PREFIXES).find(|(_, (decimal, binary))| *decimal == prefix || *binary == prefix)?;
+    let (power, _) =
+        (0..).zip(PREFIXES).find(|(_, (decimal, binary))| *decimal == prefix || *binary == prefix)?;
     let unit = if prefix.ends_with('i') { 1024_u128 } else { 1000 }.pow(power);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;

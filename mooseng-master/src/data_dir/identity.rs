@@ -21,7 +21,8 @@ pub(super) fn load_or_create(
     let path = data.join(CLUSTER_ID);
     match std::fs::read_to_string(&path) {
         Ok(text) => {
-            let ours = parse(&text).filter(|(found, id)| *found == cluster && id.number() == u64::from(number));
+            let ours =
+                parse(&text).filter(|(found, id)| *found == cluster && id.number() == u64::from(number));
             ours.map(|(_, id)| id).with_context(|| {
                 let owner = match parse(&text) {
                     Some((found, id)) => format!("{found} master {}", id.number()),

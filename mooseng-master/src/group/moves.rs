@@ -162,7 +162,8 @@ pub(super) fn next_move(group: &Group, root: Option<&Group>) -> Option<Member> {
     // one machine only. The only voter needs no such confirmation.
     let is_only_voter =
         group.members.members.iter().all(|member| !member.voter || member.id == group.config.id);
-    let may_record_own = group.routes.has_moved(&group.config) && (group.routes.is_confirmed || is_only_voter);
+    let may_record_own =
+        group.routes.has_moved(&group.config) && (group.routes.is_confirmed || is_only_voter);
     group.state.membership().members.iter().find_map(|member| {
         let address = match root {
             Some(root) => &root.members.get(member.id)?.address,

@@ -58,8 +58,12 @@ impl Delegations {
             |inode| self.content.by_inode.get(inode).is_some_and(|delegation| now < delegation.until);
         let attributes_only = self.attributes.by_inode.iter().filter(|(inode, _)| !has_content(*inode));
         let mut counts = BTreeMap::new();
-        for (_, delegation) in
-            self.content.by_inode.iter().chain(attributes_only).filter(|(_, delegation)| now < delegation.until)
+        for (_, delegation) in self
+            .content
+            .by_inode
+            .iter()
+            .chain(attributes_only)
+            .filter(|(_, delegation)| now < delegation.until)
         {
             *counts.entry(delegation.session).or_default() += 1;
         }

@@ -277,13 +277,15 @@ impl Recovery {
         let (may_close, shortest) = match best {
             Some((_, length)) => (steps.is_empty() || waited >= REPEAT_EVERY, Some(*length)),
             None => (
-                self.progress != Progress::Running && (self.is_given_up || copies.iter().all(has_answered_or_is_lost)),
+                self.progress != Progress::Running
+                    && (self.is_given_up || copies.iter().all(has_answered_or_is_lost)),
                 None,
             ),
         };
         let is_failed = |(_, status): &(ServerId, CopyStatus)| *status == CopyStatus::Failed;
-        let is_only_on_failed_disks = copies.iter().all(|copy| is_failed(copy) || has_answered_or_is_lost(copy))
-            && copies.iter().any(is_failed);
+        let is_only_on_failed_disks =
+            copies.iter().all(|copy| is_failed(copy) || has_answered_or_is_lost(copy))
+                && copies.iter().any(is_failed);
         let due = if may_close { &mut self.propose_at } else { &mut self.ask_at };
         if now < *due {
             return Vec::new();

@@ -242,8 +242,7 @@ impl Arbiter {
     ) -> bool {
         let waiters =
             self.waiters_of(inode).filter(|waiter| waiter.lock.owner.session == request.session).count();
-        let is_only_request = waiters == 1
-            && !state.session_table().locks().holds(request.session, inode);
+        let is_only_request = waiters == 1 && !state.session_table().locks().holds(request.session, inode);
         if !is_only_request {
             return false;
         }

@@ -90,7 +90,8 @@ impl MemoryLog {
             let is_far_too_large = self.bytes > self.keep_bytes.saturating_mul(KEEP_BEHIND_SNAPSHOT);
             let may_purge = |entry: &mut Entry| {
                 // The receiver of the snapshot will need the entries that follow it.
-                let is_kept_for_snapshot = in_flight.is_some_and(|last| entry.index > last) && !is_far_too_large;
+                let is_kept_for_snapshot =
+                    in_flight.is_some_and(|last| entry.index > last) && !is_far_too_large;
                 entry.index <= durable && (entry.index <= all_have || (is_too_large && !is_kept_for_snapshot))
             };
             let Some(entry) = self.entries.pop_front_if(may_purge) else { return purged };

@@ -71,7 +71,8 @@ pub(super) fn check_snapshot(message: &eraftpb::Message, own: u64) -> Result<(),
     let is_in_range =
         (1..=COUNTER_MAX).contains(&metadata.index) && (1..=message.term).contains(&metadata.term);
     let members: BTreeSet<u64> = state.voters.iter().chain(&state.learners).copied().collect();
-    let are_distinct_ids = members.len() == state.voters.len() + state.learners.len() && !members.contains(&0);
+    let are_distinct_ids =
+        members.len() == state.voters.len() + state.learners.len() && !members.contains(&0);
     if !is_in_range {
         bad("snapshot")
     } else if !are_distinct_ids || state.voters.is_empty() || !members.contains(&own) {

@@ -60,7 +60,7 @@ impl Tally {
         set_if(Condition::UnderGoal, readable > 1 && live < view.wanted);
         set_if(Condition::OverGoal, present > view.wanted || !view.unlisted.is_empty());
         set_if(Condition::InDoubt, doubtful > 0 || view.differs);
-        let must_move = !view.moves.leaving.is_empty() || !view.moves.inside.is_empty();
+        let must_move = !view.moves.leaving.is_empty() || !view.moves.changing_disk.is_empty();
         set_if(Condition::Misplaced, must_move || view.moves.blocked_by().is_some());
         Self { wanted: narrow(view.wanted), live: narrow(live), conditions }
     }
@@ -109,7 +109,7 @@ fn urgency(view: &ChunkView, tally: Tally, step: &Step) -> Urgency {
         Step::Verify { .. } if tally.live >= tally.wanted && view.differs => Urgency::Doubt,
         Step::Verify { .. } if tally.live >= tally.wanted => Urgency::TooMany,
         Step::Fetch { .. } | Step::Add { .. } if tally.live >= tally.wanted => Urgency::Misplaced,
-        Step::Refetch { server, .. } if view.moves.inside.contains(server) => Urgency::Misplaced,
+        Step::Refetch { server, .. } if view.moves.changing_disk.contains(server) => Urgency::Misplaced,
         _ if tally.live <= 1 => Urgency::LastCopy,
         Step::Refetch { .. }
         | Step::BeginReconcile { .. }
@@ -176,12 +176,14 @@ fn adopt(view: &ChunkView) -> Option<Step> {
     {
         return Some(Step::Add { server, version: view.committed });
     }
-    let may_have_uncommitted = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
+    let may_have_uncommitted =
+        |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
     // An absent copy of a quiet chunk has nothing that another copy of its version lacks.
     let is_awaited = |state: &CopyState| {
         state.may_return() && !(view.is_quiet() && *state == CopyState::Away(Availability::Missed))
     };
-    let may_get_better_copy = view.listed.iter().any(|(_, state)| is_awaited(state) || may_have_uncommitted(state));
+    let may_get_better_copy =
+        view.listed.iter().any(|(_, state)| is_awaited(state) || may_have_uncommitted(state));
     if may_get_better_copy {
         return None;
     }
@@ -279,7 +281,7 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
     }
 
     // This copy moves to another disk of its own server.
-    if let Some(&server) = view.moves.inside.first() {
+    if let Some(&server) = view.moves.changing_disk.first() {
         return Some(Step::Refetch { server, sources });
     }
 
@@ -291,7 +293,7 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
     let staying = good.iter().filter(|server| !view.moves.leaving.contains(server)).count();
     if staying < wanted && staying < live {
         // A leaving copy is removed only after its replacement exists.
-        return add_unlisted(view, |server| view.moves.welcome.contains(&server))
+        return add_unlisted(view, |server| view.moves.replacements.contains(&server))
             .or_else(|| fetch(view, sources));
     }
     let surplus = if live > wanted { view.moves.first_to_remove(&good) } else { None };

@@ -146,8 +146,10 @@ impl Fills {
         let is_worth_while = |target: Fill| {
             // The source must not end up emptier than the target. The two shares are compared by cross-multiplying,
             // because a rounded share could make a copy move back.
-            let source_after = u128::from(source.used_bytes.saturating_sub(bytes)) * u128::from(target.total_bytes);
-            let target_after = u128::from(target.used_bytes.saturating_add(bytes)) * u128::from(source.total_bytes);
+            let source_after =
+                u128::from(source.used_bytes.saturating_sub(bytes)) * u128::from(target.total_bytes);
+            let target_after =
+                u128::from(target.used_bytes.saturating_add(bytes)) * u128::from(source.total_bytes);
             source.share() > target.share() + percent * 100 && source_after >= target_after
         };
         let worthy = self.0.iter().filter(|(server, fill)| **server != from && is_worth_while(**fill));

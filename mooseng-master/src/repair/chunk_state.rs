@@ -241,12 +241,12 @@ fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView)
     let good = view.listed.iter().filter(|(_, copy)| matches!(copy, CopyState::Good { .. })).count();
     let needs_repair = good < view.wanted.max(listed.len())
         || !view.moves.leaving.is_empty()
-        || !view.moves.inside.is_empty();
+        || !view.moves.changing_disk.is_empty();
     // Listed copies with such a version cannot wait if the chunk needs repair, or if their versions differ.
     let is_urgent =
         listed.iter().any(is_of_lost_history) && (needs_repair || listed.iter().min() != listed.iter().max());
-    let may_overwrite =
-        !state.timelines().timeline().holds_deletions && listed.iter().chain(&unlisted).any(is_of_lost_history);
+    let may_overwrite = !state.timelines().timeline().holds_deletions
+        && listed.iter().chain(&unlisted).any(is_of_lost_history);
     view.differs |= !listed.is_empty() && !view.leased && (may_be_repeated || is_urgent || may_overwrite);
 }
 
@@ -342,7 +342,7 @@ fn shard_view(
         is_patched_now: false,
         reserved: ledger.reserved(chunk),
         leaving: leaving.chain(to_other_server.into_iter().map(|(server, _)| server)).collect(),
-        inside: to_other_disk.into_iter().map(|(_, replica)| replica.index()).collect(),
+        changing_disk: to_other_disk.into_iter().map(|(_, replica)| replica.index()).collect(),
         transfer: transfer.map(|transfer| (transfer.from, transfer.to)),
         clearing: None,
         obstacle: None,

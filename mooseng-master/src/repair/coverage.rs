@@ -86,7 +86,7 @@ pub(super) fn needed(goals: &[Goal], servers: &[ServerId], registry: &Registry) 
 }
 
 /// Like [`needed`], for goals that are yet to be completed with `others`.
-pub(super) fn useful(
+pub(super) fn useful_servers(
     goals: &[Goal],
     servers: &[ServerId],
     others: &[ServerId],
@@ -108,12 +108,17 @@ pub(super) fn lacking(goal: &Goal, servers: &[ServerId], registry: &Registry) ->
 }
 
 /// Returns how many more copies find a matching server among `others`.
-pub(super) fn placed(goals: &[Goal], taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
-    completed(goals, taken, others, registry).len() - taken.len()
+pub(super) fn placeable_count(
+    goals: &[Goal],
+    taken: &[ServerId],
+    others: &[ServerId],
+    registry: &Registry,
+) -> usize {
+    completed_servers(goals, taken, others, registry).len() - taken.len()
 }
 
 /// Returns `taken`, and matching servers among `others` for the copies that the goals lack.
-pub(super) fn completed(
+pub(super) fn completed_servers(
     goals: &[Goal],
     taken: &[ServerId],
     others: &[ServerId],

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use mooseng_meta::ServerMode;
 use mooseng_types::{Code, Goal, LabelExpression, ServerId, Strictness};
 
-use super::coverage::{candidates, completed, kept, lacking, needed, placed, useful};
+use super::coverage::{
+    candidates, completed_servers, kept, lacking, needed, placeable_count, useful_servers,
+};
 use super::shard_places::ShardPlaces;
 use super::{Obstacle, Transfer};
 use crate::multiregion::placement::Candidate;
@@ -20,9 +22,9 @@ pub(crate) struct Moves {
     /// Servers of good listed copies that must move elsewhere.
     pub(crate) leaving: Vec<ServerId>,
     /// Servers of good listed copies that move to another disk of the same server.
-    pub(crate) inside: Vec<ServerId>,
+    pub(crate) changing_disk: Vec<ServerId>,
     /// Servers of good unlisted copies that may replace the leaving ones.
-    pub(crate) welcome: Vec<ServerId>,
+    pub(crate) replacements: Vec<ServerId>,
     /// Servers of the good copies that contribute least to the goal. Surplus is removed from these first.
     pub(crate) spare: Vec<ServerId>,
     /// Whether copies leave only because the goal wants other servers. They then move only to matching ones.
@@ -57,9 +59,9 @@ impl Moves {
         let is_drained =
             |server: &ServerId| mode(server) == Some(ServerMode::Draining) || drained.contains(server);
         let leaves = |server: &ServerId| must_leave(*server, drained, registry, home);
-        let inside =
+        let changing_disk =
             drained.iter().copied().filter(|server| listed.contains(server) && !leaves(server)).collect();
-        let mut moves = Self { inside, ..Self::default() };
+        let mut moves = Self { changing_disk, ..Self::default() };
         let (mut leaving, staying): (Vec<ServerId>, Vec<ServerId>) =
             listed.iter().partition(|server| leaves(server));
         let only_matching = leaving.is_empty();
@@ -79,17 +81,17 @@ impl Moves {
             let others: Vec<ServerId> = others
                 .filter(|other| !listed.contains(other) && mode(other) == Some(ServerMode::Normal))
                 .collect();
-            counted = useful(goals, &staying, &others, registry);
-            replaceable = placed(goals, &counted, &others, registry);
+            counted = useful_servers(goals, &staying, &others, registry);
+            replaceable = placeable_count(goals, &counted, &others, registry);
         }
         moves.spare = staying.iter().copied().filter(|server| !counted.contains(server)).collect();
         leaving.extend(moves.spare.iter().take(replaceable));
         if !leaving.is_empty() {
             let is_accepted = |server: &&ServerId| {
-                let suits = || placed(goals, &counted, &[**server], registry) > 0;
+                let suits = || placeable_count(goals, &counted, &[**server], registry) > 0;
                 mode(server) == Some(ServerMode::Normal) && !is_drained(server) && (!only_matching || suits())
             };
-            moves.welcome = unlisted.iter().filter(is_accepted).copied().collect();
+            moves.replacements = unlisted.iter().filter(is_accepted).copied().collect();
         }
         Self { leaving, only_matching, ..moves }
     }
@@ -105,11 +107,17 @@ impl Moves {
         let Some(transfer) = transfer.filter(|transfer| !transfer.is_over(listed, wanted)) else {
             return self;
         };
-        if !self.leaving.is_empty() || !self.inside.is_empty() {
+        if !self.leaving.is_empty() || !self.changing_disk.is_empty() {
             return self;
         }
-        let welcome = unlisted.iter().filter(|server| **server == transfer.to).copied().collect();
-        Self { leaving: vec![transfer.from], welcome, to: Some(transfer.to), only_matching: false, ..self }
+        let replacements = unlisted.iter().filter(|server| **server == transfer.to).copied().collect();
+        Self {
+            leaving: vec![transfer.from],
+            replacements,
+            to: Some(transfer.to),
+            only_matching: false,
+            ..self
+        }
     }
 
     /// Returns why a misplaced copy cannot move, if that is so.
@@ -158,7 +166,7 @@ pub(crate) fn copies_wanted(
         let others: Vec<ServerId> = others
             .filter(|other| !listed.contains(other) && !must_leave(*other, &[], registry, home))
             .collect();
-        completed(goals, &useful(goals, &staying, &others, registry), &others, registry)
+        completed_servers(goals, &useful_servers(goals, &staying, &others, registry), &others, registry)
     };
     // If no server matches a copy of a goal, another goal's copy stands in for it. A strict goal accepts no stand-in, so
     // its unmatched copies stay wanted and the chunk stays short of them.
@@ -177,7 +185,7 @@ pub(crate) fn is_best_possible(
 ) -> bool {
     let others = registry.iter().map(|(server, _)| server);
     let others = others.filter(|other| leaving.contains(other) || !must_leave(*other, &[], registry, home));
-    placed(goals, staying, &others.collect::<Vec<_>>(), registry) == 0
+    placeable_count(goals, staying, &others.collect::<Vec<_>>(), registry) == 0
 }
 
 /// Whether a move keeps a replica on servers with the labels of its goals, if it is on one.
@@ -284,7 +292,7 @@ mod tests {
         let moves = |goal: &str, listed: &[u32], unlisted: &[u32]| {
             let moves =
                 Moves::of(&[goal.parse().unwrap()], &servers(listed), &servers(unlisted), &[], &all, "");
-            (moves.leaving, moves.welcome, moves.only_matching)
+            (moves.leaving, moves.replacements, moves.only_matching)
         };
         let none = Vec::new;
         assert_eq!(moves("2", &[2, 3], &[4]), (none(), none(), true));
@@ -328,7 +336,7 @@ mod tests {
             &all,
             "",
         );
-        assert_eq!((moves.leaving, moves.welcome), (servers(&[1]), servers(&[2])));
+        assert_eq!((moves.leaving, moves.replacements), (servers(&[1]), servers(&[2])));
         assert!(!moves.only_matching, "it moves even if no server matches");
     }
 

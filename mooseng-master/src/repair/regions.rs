@@ -6,7 +6,7 @@
 use mooseng_meta::{ChunkRow, Protection, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Goal, ReplicaId, ServerId};
 
-use super::coverage::placed;
+use super::coverage::placeable_count;
 use super::moves::Moves;
 use super::{Availability, CopyState, ShardView};
 use crate::multiregion::placement::protection::{ShardRoom, takes_data};
@@ -67,7 +67,7 @@ impl Moves {
         if self.only_matching && !self.leaving.is_empty() && registry.span(rule, &staying) < 2 {
             let is_other = |server: &ServerId| !listed.contains(server) && widens(&staying, server);
             let others: Vec<ServerId> = in_service(registry).filter(is_other).collect();
-            if placed(goals, &staying, &others, registry) == 0 {
+            if placeable_count(goals, &staying, &others, registry) == 0 {
                 self.leaving.clear();
             }
         }
@@ -78,7 +78,7 @@ impl Moves {
             let mut least_useful_first = self.spare.iter().chain(listed.iter().rev());
             self.leaving.extend(least_useful_first.find(|server| !self.needed.contains(server)));
             let is_normal = |server: &ServerId| in_service(registry).any(|other| other == *server);
-            self.welcome = unlisted.iter().copied().filter(is_normal).collect();
+            self.replacements = unlisted.iter().copied().filter(is_normal).collect();
             self.only_matching = false;
         }
         let staying = without(&self.leaving);
@@ -86,7 +86,7 @@ impl Moves {
         // gain.
         self.must_widen = registry.span(rule, &staying) < span + usize::from(self.is_exposed);
         if self.must_widen {
-            self.welcome.retain(|server| widens(&staying, server));
+            self.replacements.retain(|server| widens(&staying, server));
         }
         self
     }

@@ -37,8 +37,11 @@ impl Inspector<'_> {
             return;
         }
         let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
-        let absent: Vec<u8> =
-            (1..).zip(&view.listed).filter(|(_, (_, state))| !is_good(*state)).map(|(index, _)| index).collect();
+        let absent: Vec<u8> = (1..)
+            .zip(&view.listed)
+            .filter(|(_, (_, state))| !is_good(*state))
+            .map(|(index, _)| index)
+            .collect();
         view.unlisted.retain(|&(server, index, state)| {
             let suits = |to| is_shard_no_worse(goal, code, &listed, index, to, self.registry);
             let is_hidden =

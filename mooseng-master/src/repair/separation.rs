@@ -116,7 +116,7 @@ impl Inspector<'_> {
         view: &mut ChunkView,
     ) {
         let good = good_servers(&view.listed);
-        let is_at_rest = view.moves.leaving.is_empty() && view.moves.inside.is_empty();
+        let is_at_rest = view.moves.leaving.is_empty() && view.moves.changing_disk.is_empty();
         if !is_at_rest || good.len() < view.wanted || row.is_detached() {
             return;
         }
@@ -136,7 +136,7 @@ impl Inspector<'_> {
         let allows = |from, to| is_free(to) && self.allows_copy_move(goals, &good, from, to);
         match self.separation(chunk, &spread, has_arrived, allows) {
             Separation::Move { from, to } => {
-                view.moves.welcome = if has_arrived(to) { vec![to] } else { Vec::new() };
+                view.moves.replacements = if has_arrived(to) { vec![to] } else { Vec::new() };
                 view.moves.leaving = vec![from];
                 view.moves.to = Some(to);
                 view.moves.only_matching = false;
@@ -179,7 +179,7 @@ impl Inspector<'_> {
             return;
         }
         let servers = good_servers(&view.listed);
-        let is_at_rest = view.transfer.is_none() && view.leaving.is_empty() && view.inside.is_empty();
+        let is_at_rest = view.transfer.is_none() && view.leaving.is_empty() && view.changing_disk.is_empty();
         if !is_at_rest || servers.len() < view.listed.len() || row.is_detached() {
             return;
         }

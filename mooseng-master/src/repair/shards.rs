@@ -47,7 +47,7 @@ pub(crate) struct ShardView {
     /// Servers whose replicas must move away.
     pub(crate) leaving: Vec<ServerId>,
     /// Shards that move to another disk of their server.
-    pub(crate) inside: Vec<u8>,
+    pub(crate) changing_disk: Vec<u8>,
     /// A transfer of one server's shard to an emptier or more suitable server, if nothing else must move.
     pub(crate) transfer: Option<(ServerId, ServerId)>,
     /// A transfer that precedes the step of a lost or leaving shard, for which placement would find no server.
@@ -197,7 +197,7 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
         (Condition::UnderGoal, needed < live && live < all),
         (Condition::OverGoal, !view.unlisted.is_empty()),
         (Condition::InDoubt, agreement != Agreement::All),
-        (Condition::Misplaced, is_leaving || !view.inside.is_empty() || view.obstacle.is_some()),
+        (Condition::Misplaced, is_leaving || !view.changing_disk.is_empty() || view.obstacle.is_some()),
     ];
     let applying = conditions.into_iter().filter_map(|(condition, applies)| applies.then_some(condition));
     let tally = Tally::with(all, live, applying);
@@ -312,7 +312,7 @@ fn move_away(view: &ShardView, code: Code, good: &[(ServerId, u8)]) -> Option<St
         let build = make(vec![index], view.committed, view, code, Origin::Shards(good.to_vec()));
         Some(Step::Build(Build { to, replaces, ..build }))
     };
-    if let Some((server, index)) = good.iter().find(|(_, index)| view.inside.contains(index)) {
+    if let Some((server, index)) = good.iter().find(|(_, index)| view.changing_disk.contains(index)) {
         return make(*index, Some(*server), true);
     }
     let leaving =

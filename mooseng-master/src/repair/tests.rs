@@ -68,7 +68,7 @@ impl Cluster {
             let drained = |id: &&ServerId| self.draining.contains(id);
             Moves {
                 leaving: listed.iter().filter(drained).copied().collect(),
-                welcome: unlisted.iter().filter(|id| !drained(id)).copied().collect(),
+                replacements: unlisted.iter().filter(|id| !drained(id)).copied().collect(),
                 ..Moves::default()
             }
         });

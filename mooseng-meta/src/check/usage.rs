@@ -91,7 +91,8 @@ fn check_back_references(findings: &mut Findings<'_>) {
 fn check_quotas(findings: &mut Findings<'_>) {
     let state = findings.state;
     for account in state.accounts().quotas_after(None) {
-        let exists = if let Account::Directory(directory) = account { findings.exists(directory) } else { true };
+        let exists =
+            if let Account::Directory(directory) = account { findings.exists(directory) } else { true };
         findings.require(exists, || format!("{account} has a quota, but does not exist"));
     }
     each(state, CREDITS, |key, _| {

@@ -44,7 +44,8 @@ pub(crate) fn set(
     }
 
     if let Some(size) = change.size {
-        let recount = Recount::begin(tables, (inode, &row), size, affected_chunks.iter().map(|(_, chunk)| chunk.index));
+        let recount =
+            Recount::begin(tables, (inode, &row), size, affected_chunks.iter().map(|(_, chunk)| chunk.index));
         if size < row.size {
             shorten(tables, inode, (row.size, size), affected_chunks);
         }
@@ -140,7 +141,12 @@ fn end_lease_of_stack(
 
 /// Truncates a file's content: removes the chunks beyond `size`, shortens the one in which it ends, and trims any
 /// inline data.
-fn shorten(tables: &mut Tables, inode: InodeId, (old_size, size): (u64, u64), chunks: Vec<(ChunkId, ChunkRow)>) {
+fn shorten(
+    tables: &mut Tables,
+    inode: InodeId,
+    (old_size, size): (u64, u64),
+    chunks: Vec<(ChunkId, ChunkRow)>,
+) {
     for (chunk, row) in chunks {
         if row.index.start() >= size {
             tables.kill_chunk(chunk, row);

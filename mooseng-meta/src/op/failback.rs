@@ -66,8 +66,11 @@ fn visit_next(
     let depth = walk.path.len();
     // An empty path means that the walk is over. The full cost ends the step.
     let Some(current) = walk.path.last() else { return Ok(STEP_MAX) };
-    let found =
-        tables.rows.collect(&key::dentries(current.inode), &current.next, 1, links::parse_entry).pop().flatten();
+    let found = tables
+        .rows
+        .collect(&key::dentries(current.inode), &current.next, 1, links::parse_entry)
+        .pop()
+        .flatten();
     let Some((parent, name, dentry)) = found else {
         walk.path.pop();
         return Ok(1);

@@ -41,8 +41,10 @@ impl<'a> Accounts<'a> {
         let [inodes_grace, bytes_grace] = alarm.unwrap_or_default().over_since.map(left);
         // A soft limit is enforced only once its grace period has run out.
         let in_force = |left, soft| if left == Some(0) || quota.grace_s == 0 { soft } else { UNLIMITED };
-        let soft =
-            Amount { inodes: in_force(inodes_grace, quota.soft.inodes), bytes: in_force(bytes_grace, quota.soft.bytes) };
+        let soft = Amount {
+            inodes: in_force(inodes_grace, quota.soft.inodes),
+            bytes: in_force(bytes_grace, quota.soft.bytes),
+        };
         Some(QuotaStatus {
             quota,
             used: self.account_usage(account).amount(quota.counts),

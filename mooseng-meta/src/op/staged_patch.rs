@@ -28,7 +28,8 @@ impl Imports<'_> {
         let (top, row) = self.replaced_by(source, wanted)?;
         // The bytes must be the same on all copies and stay so: the chunk is quiet, or shared with equal copies; it is
         // no open tail; and the copies of the chunks underneath it are equal too.
-        let is_stable = (row.is_quiet() || (self.tables.shared_chunks().is_shared_chunk(top) && !row.differs))
+        let is_stable = (row.is_quiet()
+            || (self.tables.shared_chunks().is_shared_chunk(top) && !row.differs))
             && !self.tables.session_table().is_tail(top, &row)
             && self.tables.shared_chunks().bases_of(&row).iter().all(|(_, base)| !base.differs);
         is_stable.then_some((top, row))

@@ -212,14 +212,18 @@ impl Overlay {
     /// Returns the `.snapshots` directories of the directories that rounds have removed, which that of the cell's root lists.
     fn orphans(&self, snapshots_dir: SnapshotsDir) -> BTreeMap<FileName, Dentry> {
         let cell = snapshots_dir.directory.cell();
-        let lists_orphans = !snapshots_dir.inherits && cell != CellId::ROOT && snapshots_dir.directory == cell.root();
+        let lists_orphans =
+            !snapshots_dir.inherits && cell != CellId::ROOT && snapshots_dir.directory == cell.root();
         let entry = |snapshots_dir: &SnapshotsDir| {
             let name =
                 FileName::parse(format!("removed-{}", snapshots_dir.directory.raw()).as_bytes()).ok()?;
             Some((name, Dentry { inode: self.trees.inode_of(*snapshots_dir)?, kind: FileKind::Directory }))
         };
-        let all =
-            self.trees.snapshots_dirs.keys().take_while(|snapshots_dir| lists_orphans && !snapshots_dir.inherits);
+        let all = self
+            .trees
+            .snapshots_dirs
+            .keys()
+            .take_while(|snapshots_dir| lists_orphans && !snapshots_dir.inherits);
         all.filter(|snapshots_dir| self.inode(snapshots_dir.directory).is_none_or(|row| row.nlink == 0))
             .filter_map(entry)
             .collect()

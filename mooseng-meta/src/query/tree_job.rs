@@ -105,7 +105,9 @@ impl<'a> Trees<'a> {
                 true => (root, source),
                 false => (
                     directory,
-                    snapshot.shown(directory).filter(|inode| is_in_source(*inode) && is_in_live_tree(directory))?,
+                    snapshot
+                        .shown(directory)
+                        .filter(|inode| is_in_source(*inode) && is_in_live_tree(directory))?,
                 ),
             };
             (!tables.trees().has_room_for_restore(directory, sides, now)).then_some(directory)

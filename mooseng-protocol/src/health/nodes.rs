@@ -30,7 +30,11 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
         if is_down(master) {
             let quorum = spare.map_or("is lost".into(), |spare| format!("tolerates {spare} more failures"));
             let message = format!("{name} at {address} is unreachable; the quorum {quorum}");
-            found.push(Finding::new("MASTER_DOWN", Severity::error_if(matches!(spare, None | Some(0))), message));
+            found.push(Finding::new(
+                "MASTER_DOWN",
+                Severity::error_if(matches!(spare, None | Some(0))),
+                message,
+            ));
         } else if master.lag_ms > LAG_MAX_MS {
             let message = format!("{name} is at least {}s behind the leader", master.lag_ms / 1000);
             found.push(Finding::warning("MASTER_LAGGING", message));

@@ -124,25 +124,26 @@ impl Worker {
     fn refresh(&self, masters: &[String]) -> Result<(), CallError> {
         let mut last_error = CallError::Unavailable { message: "no master is known".into() };
         for master in masters.iter().take_while(|_| self.is_running()) {
-            last_error = match FrameStream::connect_while(master, &self.caller, HANDSHAKE_MAX, SLICE, &mut || {
-                self.is_running()
-            }) {
-                Ok((_, reply)) => {
-                    let own = self.endpoint.node().policy().map(|policy| policy.version());
-                    if reply.policy_version.map(PolicyVersion::from) == own && !self.is_renewal_due() {
-                        return Ok(());
+            last_error =
+                match FrameStream::connect_while(master, &self.caller, HANDSHAKE_MAX, SLICE, &mut || {
+                    self.is_running()
+                }) {
+                    Ok((_, reply)) => {
+                        let own = self.endpoint.node().policy().map(|policy| policy.version());
+                        if reply.policy_version.map(PolicyVersion::from) == own && !self.is_renewal_due() {
+                            return Ok(());
+                        }
+                        CallError::Unavailable {
+                            message: format!("{master} lags behind, or issued no certificate"),
+                        }
                     }
-                    CallError::Unavailable {
-                        message: format!("{master} lags behind, or issued no certificate"),
+                    Err(error) => {
+                        // The master may have been restored from a backup and lack the current policy, so it is offered
+                        // this node's. The next round tries again whatever the result.
+                        _ = FrameStream::offer_policy(master, self.endpoint.node(), &error, HANDSHAKE_MAX);
+                        error
                     }
-                }
-                Err(error) => {
-                    // The master may have been restored from a backup and lack the current policy, so it is offered
-                    // this node's. The next round tries again whatever the result.
-                    _ = FrameStream::offer_policy(master, self.endpoint.node(), &error, HANDSHAKE_MAX);
-                    error
-                }
-            };
+                };
         }
         Err(last_error)
     }

@@ -166,7 +166,8 @@ fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
         item.copy = if_found(item.fs()?.metadata(&item.name))?;
         // The claim on the inode does not keep another thread from replacing a directory above the first name. The link
         // may then have failed or lead to another file, so the item is copied instead.
-        if !item.has_own_copy() && job.destination.find(first_name).is_none_or(|now| now.inode != copy.inode) {
+        if !item.has_own_copy() && job.destination.find(first_name).is_none_or(|now| now.inode != copy.inode)
+        {
             return clear(job, item).map(|()| false);
         }
         linked.context("cannot link it to its other name")?;

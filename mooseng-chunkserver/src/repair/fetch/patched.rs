@@ -33,7 +33,8 @@ impl Fetch {
         // A span can begin only while no piece of a range of shards has been gathered. A delta makes its own requests.
         while self.delta.is_none() && self.gathered.as_ref().is_none_or(|pieces| pieces.len() == 0) {
             let data_shards = self.gathered.as_ref().map_or(1, |pieces| u64::from(pieces.code().data()));
-            let span_bytes = self.shard_range().map_or(self.read_length(), |(_, length)| length * data_shards);
+            let span_bytes =
+                self.shard_range().map_or(self.read_length(), |(_, length)| length * data_shards);
             let span = self.length..self.length + span_bytes;
             let Some(patch) = &self.patch else { break };
             let awaits_patch_data = patch.source().is_some();

@@ -237,8 +237,9 @@ pub(super) fn remove(
             }
         }
     }
-    let notes =
-        Vec::from_iter((!removes_all).then(|| "the region can return only as a new, empty member".to_owned()));
+    let notes = Vec::from_iter(
+        (!removes_all).then(|| "the region can return only as a new, empty member".to_owned()),
+    );
     let done = if args.dry_run { "would be removed" } else { "was removed" };
     Outcome { path, cells: members, notes: &notes, dry_run: args.dry_run }
         .print(args.json, |_| done.to_owned())

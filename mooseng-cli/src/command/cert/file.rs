@@ -93,7 +93,10 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
         |is_wrong, text: &str| if is_wrong { Err(Exit::Usage.error(anyhow!("{text}"))) } else { Ok(()) };
     refuse_if(args.export.is_some() && args.role != CertRole::Client, "--export needs --role client")?;
     refuse_if(args.host.is_some() && args.role != CertRole::Chunkserver, "--host needs --role chunkserver")?;
-    refuse_if(args.lifetime.is_some_and(|lifetime| lifetime.as_secs() == 0), "--lifetime must be at least 1s")?;
+    refuse_if(
+        args.lifetime.is_some_and(|lifetime| lifetime.as_secs() == 0),
+        "--lifetime must be at least 1s",
+    )?;
     let export = args.export.as_deref().map(|name| export_id(masters, name)).transpose()?;
     check_output(&args.output, args.force)?;
     if export.is_none() && is_for_export(&args.output) {

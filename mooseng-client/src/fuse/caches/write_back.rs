@@ -55,8 +55,7 @@ impl Coherence<'_> {
         let (existing, added) =
             data.split_at(attr.size.saturating_sub(offset).min(data.len() as u64) as usize);
         let may_add = added.is_empty() || attr.flags().check_mutable().is_ok();
-        if may_add && self.client.read(file, offset, existing.len() as u64)?[..] == *existing
-        {
+        if may_add && self.client.read(file, offset, existing.len() as u64)?[..] == *existing {
             return self.client.writer.write_accepted(file, offset + existing.len() as u64, added);
         }
         let pieces = vec![Piece::loose(offset, Bytes::copy_from_slice(data))];

@@ -72,8 +72,12 @@ impl LeaderHint {
     /// Records the master addresses reported by the leader.
     pub fn set_masters(&mut self, addresses: &[String]) {
         let is_new = |address: &&String| !self.configured.iter().any(|known| **known == ***address);
-        let new: Vec<Arc<str>> =
-            addresses.iter().filter(is_new).take(MASTERS_MAX).map(|address| address.as_str().into()).collect();
+        let new: Vec<Arc<str>> = addresses
+            .iter()
+            .filter(is_new)
+            .take(MASTERS_MAX)
+            .map(|address| address.as_str().into())
+            .collect();
         self.masters = self.configured.iter().cloned().chain(new).collect();
     }
 

@@ -157,8 +157,7 @@ impl<T> OpQueue<T> {
 
     /// Returns the number of operations in the next batch.
     fn batch_len(&self) -> usize {
-        let sendable =
-            self.send_statuses.iter().take_while(|status| **status != SendStatus::Dropped).count();
+        let sendable = self.send_statuses.iter().take_while(|status| **status != SendStatus::Dropped).count();
         if !self.has_large_batches() {
             return sendable.min(BATCH_MAX);
         }

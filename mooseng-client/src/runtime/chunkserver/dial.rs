@@ -71,8 +71,8 @@ impl ChunkClient {
         let own_region = &self.identity.region;
         let timers = self.timers.get();
         // This is the server's region if the cluster spans regions and the server names another one than the client.
-        let other_region =
-            Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own_region);
+        let other_region = Some(&*hello.region)
+            .filter(|region| timers.is_wan() && !region.is_empty() && region != own_region);
         self.hedging().set_region(placement.server, other_region);
         self.server(address)
             .is_in_other_region

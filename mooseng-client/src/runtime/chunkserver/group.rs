@@ -73,8 +73,7 @@ fn verified(member: &Member, chunk: pb::ChunkData) -> Option<Bytes> {
     // A file in a snapshot needs exactly its own version: a newer copy may have been written after the snapshot was
     // removed.
     let (opened, _) = &member.content;
-    let is_exact =
-        |version| !opened.attr.is_in_snapshot() || version == member.source.chunk.version.raw();
+    let is_exact = |version| !opened.attr.is_in_snapshot() || version == member.source.chunk.version.raw();
     let read = chunk.read.filter(|read| member.source.accepts(read.version) && is_exact(read.version))?;
     let copy = ReplicaId::full_copy(member.source.chunk.chunk);
     let payload = (read.offset.into(), chunk.data);

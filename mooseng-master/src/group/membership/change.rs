@@ -28,7 +28,8 @@ impl Group {
         // details.
         let add_again = |member: Member| {
             let id = member.id;
-            let change = if member.voter { MembershipChange::Voter(id) } else { MembershipChange::Learner(id) };
+            let change =
+                if member.voter { MembershipChange::Voter(id) } else { MembershipChange::Learner(id) };
             (change, member)
         };
         let Some((change, member)) = next_move(self, root).map(add_again).or_else(|| next_change(self, now))

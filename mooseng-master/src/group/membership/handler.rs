@@ -295,7 +295,8 @@ impl MembershipHandler<'_> {
                 self.send_view(member.id);
             }
         }
-        let is_sender = |number: u64, address: &str| (number, address) == (hello.number, hello.address.as_str());
+        let is_sender =
+            |number: u64, address: &str| (number, address) == (hello.number, hello.address.as_str());
         let known = self.members.members.iter().any(|member| is_sender(member.id.number(), &member.address))
             || self.config.peers.iter().any(|peer| is_sender(peer.id, &peer.address));
         if self.is_outside() || !known {

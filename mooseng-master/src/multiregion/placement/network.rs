@@ -72,7 +72,8 @@ pub(super) fn near(writer: &Place<'_>, ready: &[(usize, Candidate<'_>)]) -> Vec<
     let total_used: u128 = ready.iter().map(|(_, candidate)| used(candidate)).sum();
     // This is `used / size <= total_used / total_size + FULLER_PERCENT / 100`, without the divisions.
     let has_space = |candidate: &Candidate<'_>| {
-        used(candidate) * total_size * 100 <= (total_used * 100 + total_size * FULLER_PERCENT) * size(candidate)
+        used(candidate) * total_size * 100
+            <= (total_used * 100 + total_size * FULLER_PERCENT) * size(candidate)
     };
     let chosen = ready.iter().filter(|(_, candidate)| is_near(candidate) && has_space(candidate));
     chosen.filter(|(_, candidate)| candidate.latency != Some(AVOIDED)).map(|(at, _)| *at).collect()

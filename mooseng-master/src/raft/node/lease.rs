@@ -231,14 +231,10 @@ impl Node {
         let Some((term, at)) = confirmed.last().and_then(|state| request_of(&state.request_ctx)) else {
             return;
         };
-        let others = self
-            .lease
-            .confirmations
-            .values()
-            .filter(|confirmation| {
-                let (asked_in, asked_at) = confirmation.request;
-                asked_in == term && asked_at >= at
-            });
+        let others = self.lease.confirmations.values().filter(|confirmation| {
+            let (asked_in, asked_at) = confirmation.request;
+            asked_in == term && asked_at >= at
+        });
         // `Duration::MAX` stands for the leader's own promise. In descending order, the promise at half the number of
         // voters is the longest that a majority has made.
         let mut promises: Vec<Duration> = others.map(|other| other.promise).chain([Duration::MAX]).collect();

@@ -81,10 +81,12 @@ impl Registry {
         let whole = self.replicas(chunk).into_iter().filter(|(.., copy)| !copy.in_doubt);
         let whole = whole.map(|(server, index, copy)| (server, index, copy.version));
         let damaged = self.damaged(chunk).map(|(server, index, version, _)| (server, index, version));
-        whole.chain(damaged).filter(move |(.., stored)| *stored == version).filter_map(move |(id, index, _)| {
-            let server = self.get(id).filter(|server| server.is_up(now))?;
-            Some((server.address.clone(), index))
-        })
+        whole.chain(damaged).filter(move |(.., stored)| *stored == version).filter_map(
+            move |(id, index, _)| {
+                let server = self.get(id).filter(|server| server.is_up(now))?;
+                Some((server.address.clone(), index))
+            },
+        )
     }
 
     /// Appends the servers that have a damaged copy of this version to a reader's list of copies, of which the first

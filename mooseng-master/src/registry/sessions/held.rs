@@ -51,7 +51,11 @@ impl Sessions {
         let mut inherited = self.inherited.iter().copied().chain(displaced);
         let held = state.session_table().sessions().into_iter().filter_map(|row| {
             let session = self.sessions.get(&row.session).filter(|session| session.lapse.is_some())?;
-            let files = if session.listed { attribute(&mut session.files.inodes()) } else { attribute(&mut inherited) };
+            let files = if session.listed {
+                attribute(&mut session.files.inodes())
+            } else {
+                attribute(&mut inherited)
+            };
             let sizes =
                 files.iter().filter_map(|inode| Some(state.namespace().attributes(*inode).ok()?.size));
             Some(HeldSpace {

@@ -34,7 +34,7 @@ struct Cluster {
     codes: BTreeMap<ChunkVersion, Code>,
     draining: Vec<ServerId>,
     /// Shards on a draining disk.
-    inside: Vec<u8>,
+    changing_disk: Vec<u8>,
     /// A balancing transfer of a shard.
     transfer: Option<(ServerId, ServerId)>,
     /// Shards that match their checksums but hold the wrong data.
@@ -54,7 +54,7 @@ impl Cluster {
             servers: (1..=servers).map(|raw| (server(raw), whole(raw))).collect(),
             codes: BTreeMap::new(),
             draining: Vec::new(),
-            inside: Vec::new(),
+            changing_disk: Vec::new(),
             transfer: None,
             wrong: BTreeSet::new(),
         }
@@ -102,7 +102,7 @@ impl Cluster {
             listed: row.iter().map(|(id, index)| (*id, self.state(*id, *index))).collect(),
             unlisted: unlisted.map(|(id, index)| (id, index, self.state(id, index))).collect(),
             leaving: self.draining.clone(),
-            inside: self.inside.clone(),
+            changing_disk: self.changing_disk.clone(),
             transfer: self.transfer.filter(|(from, _)| row.iter().any(|(server, _)| server == from)),
             sketches: self.sketches(),
             places: self.servers.keys().filter(|id| !self.draining.contains(id)).count(),
@@ -172,7 +172,7 @@ impl Cluster {
                 self.wrong.remove(&(server, index));
                 if build.replaces {
                     assert_eq!(has, Some((build.version, true)), "it is to replace what is there");
-                    self.inside.retain(|other| *other != index);
+                    self.changing_disk.retain(|other| *other != index);
                 }
             }
             Job::Reshape { version, layout } => {
@@ -442,10 +442,10 @@ fn shards_leave_drained_server() {
     assert!(cluster.layout.replicas(CHUNK).all(|(id, _)| !cluster.draining.contains(&id)));
     assert_eq!(leftovers(&cluster), 0);
     let (before, made) = (cluster.layout.clone(), vec![1, 6]);
-    cluster.inside.clone_from(&made);
+    cluster.changing_disk.clone_from(&made);
     assert!(heal(&mut cluster, 30));
     assert_eq!(
-        (cluster.layout.clone(), cluster.inside.len()),
+        (cluster.layout.clone(), cluster.changing_disk.len()),
         (before, 0),
         "to another disk of the same server"
     );

@@ -55,8 +55,11 @@ impl Operation for pb::LookupRequest {
             return Ok(access.wait());
         }
         let attr = pb::Attr::from(attr);
-        let content =
-            if self.content && leased { call.locator(state, self.session).content(conn, &attr) } else { None };
+        let content = if self.content && leased {
+            call.locator(state, self.session).content(conn, &attr)
+        } else {
+            None
+        };
         respond(&pb::AttrReply { attr: Some(attr), leased, parent_leased, content, ..Default::default() })
     }
 }

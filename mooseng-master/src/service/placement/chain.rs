@@ -137,7 +137,8 @@ impl Placer<'_> {
         let (targets, needed) = self.targets(lease, full, &staying, now);
         let (full_server, replica) = full;
         let is_copy = replica.is_full_copy();
-        let has_enough_servers = if is_copy { staying.len() + targets.len() >= needed } else { !targets.is_empty() };
+        let has_enough_servers =
+            if is_copy { staying.len() + targets.len() >= needed } else { !targets.is_empty() };
         let keeps_regions =
             |rule| self.cluster.registry.span(rule, &staying) >= self.cluster.registry.span(rule, &listed);
         let may_drop =
@@ -243,7 +244,9 @@ impl Placer<'_> {
         let is_ready = |server: &ServerId| {
             let known = self.cluster.registry.get(*server).filter(|known| known.is_up(now.mono));
             let copy = known.and_then(|_| self.cluster.registry.copy(*server, replica));
-            copy.is_some_and(|copy| !copy.in_doubt && (complete_from..lease.row.granted).contains(&copy.version))
+            copy.is_some_and(|copy| {
+                !copy.in_doubt && (complete_from..lease.row.granted).contains(&copy.version)
+            })
         };
         if let Some(server) = running.filter(is_ready) {
             return Ok(Some(ChainChange::Join(server, replica)));

@@ -77,7 +77,8 @@ impl Placer<'_> {
             return Ok(());
         }
         let can_replace = row.is_uncommitted() && registry.span(rule, chain.candidates) == 2;
-        let faults = dropped.iter().map(|server| (self.fault(chunk, row, writer_region, *server, now), *server));
+        let faults =
+            dropped.iter().map(|server| (self.fault(chunk, row, writer_region, *server, now), *server));
         // The fault that comes last in the order of `Fault` decides.
         let Some((fault, server)) = faults.max() else { return Ok(()) };
         let region = registry.region_of(server).to_owned();
@@ -148,7 +149,14 @@ impl Placer<'_> {
     }
 
     /// Returns why a chain cannot use a server.
-    fn fault(&self, chunk: ChunkId, row: &ChunkRow, writer_region: &str, server: ServerId, now: Duration) -> Fault {
+    fn fault(
+        &self,
+        chunk: ChunkId,
+        row: &ChunkRow,
+        writer_region: &str,
+        server: ServerId,
+        now: Duration,
+    ) -> Fault {
         let Some(known) = self.cluster.registry.get(server) else { return Fault::Server };
         let region = known.place.region.as_str();
         if !known.is_up(now) {

@@ -122,9 +122,10 @@ impl MemberHandler<'_> {
         }
         let batch = &paths[..paths.len().min(MERGE_PATHS_MAX)];
         let command = MergeCommand::Materialize { paths: batch.to_vec() }.into();
-        let is_proposed = self.propose_merge(&mut merging.gate, Subject::Names, group, now, command, |state| {
-            state.imports().materialize_touches(batch)
-        });
+        let is_proposed =
+            self.propose_merge(&mut merging.gate, Subject::Names, group, now, command, |state| {
+                state.imports().materialize_touches(batch)
+            });
         if is_proposed {
             paths.drain(..batch.len());
         }

@@ -182,7 +182,8 @@ impl SourceHandler<'_> {
         let Some(outbound) = rounds.outbound.get_mut(&from) else {
             if let Body::Ask(ask) = body {
                 // A member that is joining, or has yet to admit the sender, merely has no round for it.
-                let may_admit = group.state().members().is_some_and(|members| !members.evicted.contains(&from));
+                let may_admit =
+                    group.state().members().is_some_and(|members| !members.evicted.contains(&from));
                 let held = may_admit.then(Held::default);
                 let answer = Answer { to: messages::read_ask(ask, assumed_epoch).id, held };
                 send_round_message(self.messages, group, (from, epoch), messages::answer(answer));

@@ -170,8 +170,9 @@ impl Refetcher<'_> {
         let find = |mut lost: schema::LostExtent| {
             let chunks =
                 state.imports().replacements(&read_lost_extent(&lost, group.cell())?, &lost.file_version);
-            let mut readable =
-                chunks.iter().filter(|(chunk, _)| self.readability(state, *chunk, now) == Readability::Readable);
+            let mut readable = chunks
+                .iter()
+                .filter(|(chunk, _)| self.readability(state, *chunk, now) == Readability::Readable);
             let source =
                 readable.find_map(|(chunk, row)| self.registry.extent_source(state, *chunk, row, now))?;
             lost.extent.as_mut()?.source = Some(messages::extent_source(source));

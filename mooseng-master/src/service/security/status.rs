@@ -139,7 +139,8 @@ pub(super) fn list(census: &Census<'_>, after: &[u8]) -> Result<pb::ListCertific
     );
     nodes.sort_unstable();
     // If more nodes follow, the next page starts after the last node of this one.
-    let next = if nodes.len() > PAGE_MAX { Bytes::copy_from_slice(nodes[PAGE_MAX - 1]) } else { Bytes::new() };
+    let next =
+        if nodes.len() > PAGE_MAX { Bytes::copy_from_slice(nodes[PAGE_MAX - 1]) } else { Bytes::new() };
     let status = |node: &NodeId| match records.get(node) {
         Some(record) => certificate(census, record),
         None => revoked(census, node),

@@ -38,8 +38,9 @@ impl Extended {
     };
 
     fn of(tables: &Tables, inode: InodeId, row: &InodeRow) -> Self {
-        let acl =
-            |kind: AclKind| if row.flags.has(kind.flag()) { tables.rows.get(&key::acl(inode, kind)) } else { None };
+        let acl = |kind: AclKind| {
+            if row.flags.has(kind.flag()) { tables.rows.get(&key::acl(inode, kind)) } else { None }
+        };
         let class = row.class;
         let restrictions = row.flags.restrictions();
         Self { class, restrictions, acls: ACL_KINDS.map(acl), xattrs: xattrs_of(tables, inode, row) }

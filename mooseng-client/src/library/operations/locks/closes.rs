@@ -53,9 +53,7 @@ impl LockService {
             service.wait_while(until, REPORT_CHECKS, || service.may_be_closed(inode, None));
             let are_releases_done =
                 service.wait_while(until, usize::MAX, || service.inspect(|locks| locks.is_releasing(inode)));
-            if are_releases_done
-                && let Err(error) = service.masters.locks().answer_probe(inode, ticket)
-            {
+            if are_releases_done && let Err(error) = service.masters.locks().answer_probe(inode, ticket) {
                 tracing::debug!(%inode, %error, "failed to confirm locks; the leader will ask again");
             }
         });

@@ -338,7 +338,8 @@ impl StripeRead {
             let end = ((block + 1) * BLOCK_SIZE).min(self.end);
             let from = block / data * BLOCK_SIZE + at % BLOCK_SIZE;
             let shard = &self.shards[(block % data) as usize];
-            out[position_in_out(at)..position_in_out(end)].copy_from_slice(shard.cut((from, from + end - at)));
+            out[position_in_out(at)..position_in_out(end)]
+                .copy_from_slice(shard.cut((from, from + end - at)));
             at = end;
         }
         out[position_in_out(self.end)..].fill(0);

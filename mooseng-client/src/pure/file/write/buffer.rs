@@ -207,7 +207,8 @@ impl WriteBuffer {
     /// Returns, in order, the chunks of extents that `which` allows and that are not being sent.
     pub(crate) fn waiting_chunks(&self, which: Take) -> Vec<ChunkIndex> {
         let to_resend = self.in_flight.iter().filter(|(at, extent)| which.allows_again(**at, extent));
-        let mut chunks: Vec<ChunkIndex> = to_resend.filter_map(|(at, _)| ChunkIndex::of_offset(*at)).collect();
+        let mut chunks: Vec<ChunkIndex> =
+            to_resend.filter_map(|(at, _)| ChunkIndex::of_offset(*at)).collect();
         let is_waiting = |(at, extent): &(&u64, &Dirty)| {
             which.allows(**at, extent) && !self.is_in_flight(**at, extent.data.len())
         };

@@ -59,7 +59,15 @@ impl KeptLosses {
         let reported_for_file = u64::from(!is_unreported);
         self.0.insert(
             inode,
-            Losses { last, count: 1, reported_for_file, reported_for_mount: 1, is_damaged, logged: 1, logged_at: None },
+            Losses {
+                last,
+                count: 1,
+                reported_for_file,
+                reported_for_mount: 1,
+                is_damaged,
+                logged: 1,
+                logged_at: None,
+            },
         );
     }
 

@@ -174,7 +174,8 @@ impl File {
         let previous_sync = state.last_sync.replace(now);
         let is_frequent = previous_sync.is_some_and(|last| now < last + SYNC_INTERVAL_MAX);
         let earlier_appends = if is_frequent { state.appends } else { 0 };
-        state.appends = if extends && has_no_holes && is_short { earlier_appends.saturating_add(1) } else { 0 };
+        state.appends =
+            if extends && has_no_holes && is_short { earlier_appends.saturating_add(1) } else { 0 };
         state.wants_tail = state.appends >= APPENDS_MIN;
         // A delegation pays off for frequent syncs of overwrites, or of appends to a log. It is requested if it is
         // missing or about to expire, and the last request is not too recent.

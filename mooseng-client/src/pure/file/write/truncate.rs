@@ -35,7 +35,8 @@ impl Truncate {
     pub fn new(file: &mut File, change: SetAttr, now: Duration) -> Self {
         let size = change.size.unwrap_or(0);
         let dirty_end = file.buffer.dirty_end();
-        let cut_off = if dirty_end >= size { file.buffer.overlay(size, dirty_end - size) } else { Vec::new() };
+        let cut_off =
+            if dirty_end >= size { file.buffer.overlay(size, dirty_end - size) } else { Vec::new() };
         let last_write = file.buffer.last_write();
         file.buffer.discard_from(size);
         file.cut_off.extend(cut_off.iter().cloned());

@@ -101,8 +101,7 @@ impl<T> OpQueue<T> {
             self.synchronous_until = now + SYNCHRONOUS_FOR;
             cache.new_epoch();
         }
-        let dropped =
-            self.send_statuses.iter().take_while(|status| **status == SendStatus::Dropped).count();
+        let dropped = self.send_statuses.iter().take_while(|status| **status == SendStatus::Dropped).count();
         if dropped > 0 {
             self.end(dropped, now);
         }

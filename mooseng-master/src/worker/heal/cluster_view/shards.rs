@@ -48,7 +48,8 @@ impl<'a> RoundView<'a, '_> {
             view.indexes().zip(&view.listed).map(|(index, (server, state))| (*server, index, *state));
         // Only replicas of this version count as present: the committed one if shards join an existing layout, and the
         // granted one for a new layout. Leftovers of a failed attempt have a different version and are replaced.
-        let current_version = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
+        let current_version =
+            if view.code.is_some() && builds_shards { view.committed } else { view.granted };
         // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
         // another. Nor must the successor of a leaving shard, which waits for the lost ones.
         let unlisted = view
