@@ -26,11 +26,11 @@ pub(super) struct Found {
     pub(super) closed: Vec<CellId>,
 }
 
-/// Sorts the cells of the map in `root` by the state of their directories. Cells that only the `cells` setting names are
-/// left out.
+/// Sorts the cells of the map in `root` by the state of their directories. Cells that only the `cells` setting names
+/// are left out.
 ///
-/// A cell without a directory, or with the marker file in it, does not run. Its log is emptied, because it would keep the
-/// segments that all cells share from being deleted.
+/// A cell without a directory, or with the marker file in it, does not run. Its log is emptied, because it would keep
+/// the segments that all cells share from being deleted.
 pub(super) fn find(
     place: &StorePlace,
     root: &MetaState,

@@ -87,7 +87,7 @@ impl<'a> Access<'a> {
     }
 
     /// Like [`Access::object`], for a listing, which must not wait for chunkservers that are down. A file whose length
-    /// cannot be recovered from them is therefore skipped, and gets no lease.
+    /// cannot be recovered from them is therefore listed as it is stored, without a lease.
     pub(crate) fn listed(&mut self, attr: &Attributes) -> bool {
         !self.leases.tails.is_stalled(attr.inode) && self.object(attr)
     }

@@ -344,8 +344,8 @@ impl Failover {
         // The two ends of a cut link take turns, so that neither waits for good. Each turn ends with its chunks
         // copied to a third region.
         let has_had_turn = seen.chunks == Chunks::Clean && !within(outage.since, now, TURN_MIN);
-        // Only one region can be degraded. Another lost one takes its place at once if that is down, and otherwise when
-        // this one has had its turn.
+        // Only one region can be degraded. While this one is up, another lost one takes its place: at once if that is
+        // down, and otherwise when this one has had its turn.
         let displaces =
             |region: &RegionView<'_>| Some(region.name) == lost && (!region.is_up || has_had_turn);
         let is_over = has_served && has_paused;

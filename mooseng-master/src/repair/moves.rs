@@ -75,8 +75,8 @@ impl Moves {
         }
         let mut replaceable = 0;
         if has_placement_rules && counted.len() < staying.len() {
-            // A copy is misplaced. Count again as if the other servers had the copies that the goals lack, because a copy
-            // that counts now may occupy the only rack or host that one of those could use.
+            // A copy is misplaced or surplus. Count again as if the other servers had the copies that the goals lack,
+            // because a copy that counts now may occupy the only rack or host that one of those could use.
             let others = registry.iter().map(|(server, _)| server);
             let others: Vec<ServerId> = others
                 .filter(|other| !listed.contains(other) && mode(other) == Some(ServerMode::Normal))
@@ -168,8 +168,8 @@ pub(crate) fn copies_wanted(
             .collect();
         completed_servers(goals, &useful_servers(goals, &staying, &others, registry), &others, registry)
     };
-    // If no server matches a copy of a goal, another goal's copy stands in for it. A strict goal accepts no stand-in, so
-    // its unmatched copies stay wanted and the chunk stays short of them.
+    // If no server matches a copy of a goal, another goal's copy stands in for it. A strict goal accepts no stand-in,
+    // so its unmatched copies stay wanted and the chunk stays short of them.
     let strict = goals.iter().filter(|goal| goal.strictness() == Some(Strictness::Strict));
     let impossible = strict.map(|goal| lacking(goal, &servers, registry)).max().unwrap_or(0);
     (servers.len() + impossible).clamp(most, COMBINED_MAX)

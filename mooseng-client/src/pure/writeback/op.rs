@@ -91,8 +91,8 @@ impl DelegatedOp {
         matches!(self.what, OpKind::Set { takes_rights_away: true, .. })
     }
 
-    /// Whether the operation must follow the contents of the files that were closed before it. Otherwise a crash could keep
-    /// the rename of a new file over an old one, or the removal of the old one, and lose the new content.
+    /// Whether the operation must follow the contents of the files that were closed before it. Otherwise a crash could
+    /// keep the rename of a new file over an old one, or the removal of the old one, and lose the new content.
     pub(crate) fn follows_contents(&self) -> bool {
         matches!(self.what, OpKind::Move { .. } | OpKind::Remove { is_directory: false, .. })
     }

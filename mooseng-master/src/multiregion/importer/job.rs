@@ -1,8 +1,8 @@
 //! The import of one extent.
 //!
 //! A job has a chunk *staged* (allocated, but not yet part of a file), has one server *clone* the extent into it, has
-//! the other servers copy that, and commits it. The *link* is the connection to the source cell, whose bandwidth all
-//! jobs share.
+//! the other servers copy that, and commits it. The *link* holds what the jobs of one source share, such as the
+//! bandwidth budget.
 
 use std::time::Duration;
 

@@ -225,7 +225,7 @@ impl BacklogHandler<'_> {
         }
     }
 
-    /// Stops the library from sending snapshots to exactly the members that depend on the backlog.
+    /// Makes the library withhold snapshots from the members that depend on the backlog, and from no others.
     fn withhold_snapshots(&mut self) {
         let withheld = &mut self.raw.mut_store().snapshots_withheld;
         withheld.clear();

@@ -53,7 +53,7 @@ impl Node {
             self.backlog().begin(snapshot);
         }
         output.committed = ready.committed_entries().iter().map(to_log).collect();
-        // These messages may leave only once this output is durable.
+        // These messages may leave only once this output is durable, except for the replies to heartbeats below.
         let mut waiting = ready.take_persisted_messages();
         let snapshot = self.take_snapshot(&ready);
         if let Some((index, _)) = snapshot {
