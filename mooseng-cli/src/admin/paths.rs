@@ -192,7 +192,7 @@ impl Cells {
     }
 
     /// Returns the local path of each silent cell below a path on a mount, with a message that names the cell. A system
-    /// call there would wait, because the cell has no leader. Fails if the path itself is in such a cell.
+    /// call there would wait if the cell has no leader. Fails if the path itself is in such a cell.
     pub(crate) fn silent_below(&self, local: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
         if self.silent().is_empty() {
             return Ok(Vec::new());

@@ -1,6 +1,6 @@
-//! The tools for goals, classes and trash times. MooseFS sets these separately, but here one storage class
-//! holds both. Each tool therefore changes one half of a class name such as `3.trash-24h`: the base (three copies) or the
-//! trash time. The masters create a class with such a name on its first use.
+//! The tools for goals, classes and trash times. MooseFS sets the trash time separately, but here it is part of the
+//! storage class. Each tool therefore changes one half of a class name such as `3.trash-24h`: the base (three copies)
+//! or the trash time. The masters create a class with such a name on its first use.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -202,8 +202,8 @@ impl<'a> Access<'a> {
         let request = pb::SetClassRequest { name: name.into(), inodes: vec![object.stat.ino()], dry_run };
         let set = || Ok(self.change(object, &FileRequest::SetClass(name.into()), &request, dry_run)?.changed);
         // A derived class is defined by its name, such as `3` or `gold.trash-24h`. Only the root cell creates one at
-        // its first use, so if another cell refuses the request, the class is created in the root cell, and
-        // the request is repeated.
+        // its first use, so if another cell refuses the request, the class is created in the root cell, and the request
+        // is repeated.
         let may_lack_class = !dry_run && InodeId::from_raw(object.stat.ino()).cell() != CellId::ROOT;
         let result: anyhow::Result<u32> = set();
         if result.is_ok() || !may_lack_class {

@@ -114,7 +114,7 @@ fn check_voters(
         .then(|| format!("without this host, {cell} survives no further failure of a master: {remedy}")))
 }
 
-/// Fails if a leaving server may hold the only copy of a chunk, or if too few servers would stay to meet the goals.
+/// Fails if chunks are missing while a leaving server is not up, or if too few servers would stay to meet the goals.
 fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> anyhow::Result<()> {
     let (leaving, staying): (Vec<_>, Vec<_>) =
         root.servers.iter().partition(|server| host.has(Role::Chunkserver, server.id.into()));

@@ -59,7 +59,6 @@ pub(super) fn paths<'a>(
         roots.clone().filter(|root| !root.has_moved).map(|root| (root.inode, root.path.to_vec())).collect();
     let moved: BTreeSet<u64> =
         roots.clone().map(|root| root.inode).filter(|inode| !found.contains_key(inode)).collect();
-    // The directories that have moved are looked up in batches.
     for inodes in Vec::from_iter(moved).chunks(200) {
         found.extend(admin::moved_directories(masters, inodes.to_vec())?);
     }
