@@ -210,8 +210,7 @@ impl Router {
         let clients = self.namespace.clients();
         let Some(client) = clients.first() else { return };
         // A successor tries the last address first. That is the leader's, so that a master that is down does not
-        // prolong the pause.
-        // The log below has the list in reverse.
+        // prolong the pause. The log below has the list in reverse.
         let masters = [client.masters.watch().masters(), vec![client.masters.leader().0]].concat();
         let mut recorded = self.succession.masters.lock();
         let ledger = &self.succession.ledger;

@@ -179,8 +179,8 @@ impl RollbackGuard<'_> {
         }
     }
 
-    /// Decides when no failed write is known. A write that faults on the program's buffer fails without any request, so
-    /// the only sign of its rollback is a truncation to the kernel's own length.
+    /// Classifies a truncation if the kernel stack is unreadable and no failed write is known. A write that faults
+    /// on the program's buffer sends no request, so its rollback shows only as a truncation to the kernel's length.
     fn classify_by_length(&self, handle: FileHandle, file: &OpenFile, length: u64) -> Result<Truncation> {
         let inode = file.inode();
         let history = self.writers.history(handle);

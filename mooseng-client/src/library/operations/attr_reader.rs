@@ -138,7 +138,7 @@ impl AttrReader {
                 tracing::debug!(inode = %inode.id, %error, "revalidation failed; reading with the cached state")
             }
         }
-        // The caller goes on to read or write, after which the kernel may have pages of the file again.
+        // The caller may go on to read or write, after which the kernel may have pages of the file again.
         self.inodes.opens().gets_pages_as_of(inode.id, changes);
         result.map(drop).map_err(|error| error.stale_in_snapshot(inode.id))
     }

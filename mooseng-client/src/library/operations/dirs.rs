@@ -125,8 +125,8 @@ impl Directories {
         plus: bool,
     ) -> Result<FetchedPage> {
         let requested_at = self.meta_cache.stamp();
-        // The C library takes `ENOENT` for the end of the listing, so a removed snapshot would look like a short directory.
-        // It must fail with `ESTALE`.
+        // The C library takes `ENOENT` for the end of the listing, so a removed snapshot would look like a short
+        // directory. It must fail with `ESTALE`.
         let page = self
             .masters
             .namespace()
@@ -149,7 +149,8 @@ impl Directories {
         let Some((mut page, stamps)) = known else {
             return self.fetch_page(inode, cookie, entries_max, plus);
         };
-        // Each cached entry has the stamp of the request that fetched it. Add what this client has written or learned since.
+        // With `plus`, each entry has the stamp of the request that fetched its attributes. What this client has
+        // written or learned since is added to them.
         for (entry, stamp) in page.entries.iter_mut().zip(&stamps) {
             entry.attr = entry.attr.map(|attr| self.inodes.visible(attr, *stamp));
         }

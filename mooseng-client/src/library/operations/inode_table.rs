@@ -265,7 +265,8 @@ impl InodeTable {
         drop(core);
         // An invalidation makes the kernel ignore the attributes in replies that are in flight. It then ends a read at
         // the old length, and checks permissions against the old mode. So the pages are invalidated only if a program
-        // may read them, and later if the mode or the owner has changed. The next open drops those of a closed file.
+        // may read them. If the mode or the owner has changed, that waits until the kernel has the new attributes. The
+        // next open drops the pages of a closed file.
         if is_changed && self.may_read_pages(attr.inode) {
             if keeps_access {
                 self.stale_pages.note(attr.inode)

@@ -28,7 +28,7 @@ impl File {
 
         let outcome = dispatch(self, event, at);
         if had_deferred_commit && !self.has_deferred_commit() {
-            // The deferred commit has been sent, or its lease was lost. In the latter case the masters recover the
+            // The deferred commit has succeeded, or its lease was lost. In the latter case the masters recover the
             // length, and another client may truncate the file, so the locally acknowledged length no longer counts.
             discard::drop_acked_length(self);
         }
