@@ -33,8 +33,8 @@ pub(super) fn welcome(
     let cell = read_cell(hello.cell)?;
     let is_master = hello.role() == pb::Role::Master;
     must_exist(groups, cell, now)?;
-    // A caller that knows a later epoch shows that a forced recovery has replaced this master's group. Clients and
-    // chunkservers are then turned away.
+    // A caller with a later epoch claims that a forced recovery has replaced this master's group. It is turned away,
+    // unless it is a master.
     if let Some(group) = groups.get_mut(cell)
         && group.membership_handler().is_of_an_earlier_epoch(hello.epoch)
         && !is_master

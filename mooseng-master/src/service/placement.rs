@@ -112,7 +112,7 @@ impl Placer<'_> {
         }
 
         let current = located.iter().flatten().next().map(|(_, chunk, row)| (*chunk, row));
-        // An erasure-coded or shared chunk never changes in place, so a write to it creates a chunk too: a patch.
+        // A write to an erasure-coded or shared chunk may create a chunk too: a patch over it.
         let creates_chunk = has_no_chunk
             || current.is_some_and(|(chunk, row)| needs_patch(state, chunk, row, !candidates.is_empty()));
         let up = match current {

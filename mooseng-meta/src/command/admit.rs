@@ -2,7 +2,7 @@
 //! command needs a decision.
 //!
 //! A session is *confined* if it is limited to an export. Its *actor* is the user whose permissions the masters
-//! enforce. Without squash there is none, and only visibility and the export's read-only mode are checked.
+//! enforce. Without squash there is none, and the session may act as root within its export.
 
 use bytes::Bytes;
 use mooseng_types::lock::LockMode;

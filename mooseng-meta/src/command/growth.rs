@@ -117,7 +117,7 @@ fn check_create(tables: &Tables, parent: InodeId, uid: u32, gid: u32) -> Result<
     )
 }
 
-/// Checks an object that has no name and gets one in `parent`. It counts against the quotas only from then on.
+/// Checks the growth of the accounts when an object without a name gets one in `parent`.
 fn check_first_name(tables: &Tables, inode: InodeId, parent: InodeId) -> Result<(), FsError> {
     let Some(row) = tables.inode(inode).filter(|row| row.nlink == 0 && !row.is_prepaid()) else {
         return Ok(());

@@ -1,10 +1,10 @@
 //! Last-writer-wins attributes.
 //!
-//! An `Entry` is the replicated state of one path of a shared directory, and holds one `Version` for each concurrent edit
-//! of the file there. A `Dot` identifies a change, and so the version that the change made.
+//! An `Entry` is the replicated state of one path of a shared directory, and holds one `Version` for each concurrent
+//! edit of the file there. A `Dot` identifies a change, and so the version that the change made.
 //!
-//! The attributes are stored in the entry and not only in the inode. A member that has removed the inode still needs them
-//! if another member's edit, or a new child, arrives afterwards.
+//! The attributes are stored in the entry and not only in the inode. A member that has removed the inode still needs
+//! them if another member's edit, or a new child, arrives afterwards.
 
 use bytes::Bytes;
 use mooseng_types::TimeNs;
@@ -45,8 +45,8 @@ pub(crate) struct Update {
     pub(crate) register: Register,
     /// The version on which it was made.
     pub(crate) made_on: Dot,
-    /// The origin of the other versions to which it applies. `None` if the writer saw conflicting versions with one origin
-    /// and changed only one of them.
+    /// The origin of the other versions to which it applies. `None` if the writer saw conflicting versions with one
+    /// origin and changed only one of them.
     pub(crate) origin: Option<Dot>,
 }
 

@@ -1,8 +1,8 @@
 //! The state of one path, and its local changes. Each change takes a fresh dot.
 //!
 //! A *dot* is the unique id of one change. Concurrent changes in several members leave a path with several versions.
-//! The one of the highest *rank* has the path's own name, and the others appear as *conflict files*, with a tag in
-//! their names. A *register* is a set of attributes together with the change that set them.
+//! A directory, or else the version of the highest *rank*, has the path's own name. The others appear as *conflict
+//! files*, with a tag in their names. A *register* is a set of attributes together with the change that set them.
 
 use mooseng_types::{FileKind, TimeNs};
 

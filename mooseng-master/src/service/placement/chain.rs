@@ -128,7 +128,7 @@ impl Placer<'_> {
         if now.mono >= wait.since + MOVE_MAX {
             return Err(FsError::NoSpace);
         }
-        // A server stays if it is up and has room. The one that has fetched the replica stays in any case, because that
+        // A server stays if it is up and has room. The one that has fetched the replica needs no room, because that
         // copy may have taken most of its room.
         let fetcher = wait.fetch.map(|(server, _)| server).filter(|server| !lease.is_full(*server));
         let mut staying =
@@ -143,7 +143,8 @@ impl Placer<'_> {
             |rule| self.cluster.registry.span(rule, &staying) >= self.cluster.registry.span(rule, &listed);
         let may_drop =
             is_copy && !staying.is_empty() && state.regions().protection().is_none_or(keeps_regions);
-        // The full servers leave if the other copies suffice, or if the chunk is empty and can start anew elsewhere.
+        // The full servers leave if a copy stays and enough servers have room for the rest, or if the chunk is empty
+        // and can start anew elsewhere.
         if (may_drop && has_enough_servers) || (lease.is_empty() && !targets.is_empty()) {
             return Ok(ChainChange::DropFull);
         }

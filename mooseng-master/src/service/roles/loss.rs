@@ -35,8 +35,8 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
     let reports = groups.reports();
     let map = groups.root().state().cell_map();
     let point = describe_point(&state.imports().sources(), now, reply);
-    // There is no cut, and no note about skipped files. A former primary that awaits its first round then has the state
-    // of its handover.
+    // If there is no cut and no note about skipped files, a former primary that awaits its first round has the state of
+    // its handover.
     if reply.notes.is_empty() && point.is_none() {
         if own.awaits_base(state.cell())
             && let Some(at) = state.cells().handed_over_at()
