@@ -2,9 +2,9 @@
 //!
 //! The leader orders the waiters. These functions only ensure that no two conflicting locks are held.
 //!
-//! A revocation *fences* a session: its requests count as made without knowledge of the revocation until the client has
-//! acknowledged it. A chunk is *unfenced* while a holder that has lost its write lease may still write to it under the
-//! old version.
+//! A revocation *fences* a session: the masters refuse the changes that it sends before the client has acknowledged the
+//! revocation. A chunk is *unfenced* while a holder that has lost its write lease may still write to it under the old
+//! version.
 
 use bytes::Bytes;
 use mooseng_types::lock::{FILE_LOCKS_MAX, LOCKS_MAX, Lock, LockTable};

@@ -75,7 +75,8 @@ fn tighten(policy: &mut Security, own: Security, common: u64) {
     }
 }
 
-/// Removes the exports that the lost history had removed, and takes over its others. `next` is the first id that it has
+/// Removes the exports that the lost history had removed, and takes over its others unless they were removed here. If
+/// `is_amended`, an export that both have gets the stricter settings. `next` is the first id that the lost history has
 /// not issued.
 fn reinstate_exports(tables: &mut Tables, lost: &[Export], next: u64, is_amended: bool) {
     let removed = tables
@@ -109,8 +110,8 @@ fn reinstate_exports(tables: &mut Tables, lost: &[Export], next: u64, is_amended
 fn stricter(own: &Export, lost: &Export) -> Export {
     let rank = |export: &&Export| (export.squash == Squash::All, export.squash == Squash::Root);
     let &Export { squash, anon_uid, anon_gid, .. } = std::cmp::max_by_key(lost, own, rank);
-    // The result allows the networks that both allow. An empty list would allow any address, so if none is left, it
-    // takes the list of the export that was changed more often, or that of `lost` if `own` has none.
+    // The result has the networks that both list. An empty list allows any address, so if one is empty the other
+    // applies, and lists with no common entry leave that of the export that was changed more often.
     let mut networks = own.networks.clone();
     networks.retain(|network| lost.networks.is_empty() || lost.networks.contains(network));
     if networks.is_empty() {

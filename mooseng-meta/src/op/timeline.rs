@@ -1,8 +1,8 @@
 //! Begins [timelines](crate::timeline), and skips the ids that a lost history may have issued.
 //!
 //! A *lost history* is what the masters had applied after the state to which they were restored. The chunkservers'
-//! *marks* show how far the masters had got, and so can prove such a *rollback*. A start is *witnessed* if enough
-//! chunkservers have connected to tell.
+//! *marks* show how far the masters had got, and so can prove such a *rollback*. A start is *witnessed* if most
+//! chunkservers have connected, and have seen no later state.
 
 use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, FsError, SessionId};
 

@@ -1,8 +1,8 @@
 //! Finds the storage classes of all files and snapshots that hold a chunk, and their goals.
 //!
-//! Before a row changes, its old value, an *image*, is stored in the *table* of the newest snapshot. A snapshot reads
-//! the first image at or after its own number, or else the live row. One reference to a chunk can thus serve a file and
-//! several snapshots, each with another class (docs/design/snapshots.md).
+//! Before a row changes, its old value, an *image*, is stored in the *table* of the newest snapshot that needs it. A
+//! snapshot reads the first image at or after its own number, or else the live row. One reference to a chunk can thus
+//! serve a file and several snapshots, each with another class (docs/design/snapshots.md).
 
 use std::cmp::Reverse;
 

@@ -1,8 +1,8 @@
 //! Finds the files that show a chunk, including those in every snapshot.
 //!
 //! A *position* is a file and a chunk index. Before its row changes, the old value, an *image*, is stored in the
-//! *table* of the newest snapshot. A snapshot reads the first image at or after its own number, or else the live row.
-//! An object's *cover* is the set of snapshots that may contain it (docs/design/snapshots.md).
+//! *table* of the newest snapshot that needs it. A snapshot reads the first image at or after its own number, or else
+//! the live row. An object's *cover* is the set of snapshots that may contain it (docs/design/snapshots.md).
 
 use mooseng_types::{ChunkId, ChunkIndex, InodeId};
 

@@ -85,7 +85,8 @@ impl Namespace<'_> {
         self.tables.inline(inode)
     }
 
-    /// Whether the object is an orphan: it has lost its last name, or has never had one (`O_TMPFILE`).
+    /// Whether the object is an orphan: it has lost its last name and is not in the trash, or has never had a name
+    /// (`O_TMPFILE`).
     #[must_use]
     pub fn is_orphan(self, inode: InodeId) -> bool {
         self.tables.rows.contains(&key::orphan(inode)) || self.tables.rows.contains(&key::linkable(inode))

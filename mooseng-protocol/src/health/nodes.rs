@@ -59,7 +59,7 @@ fn storage(master: &pb::MasterStatus) -> Vec<Finding> {
         _ => format!("the metadata disk of {name} has {} of {} MiB free", free >> 20, total >> 20),
     };
     // A master reports its reserve, the free space that it needs, only while it is close to that. It then always gets a
-    // finding: an error if its disk is full or nearly so, and otherwise a warning.
+    // finding: an error if it reports a full disk or `disk_severity` gives one, and otherwise a warning.
     if reserve_bytes > 0 {
         severity = Some(Severity::error_if(is_full || severity == Some(Severity::Error)));
         message = format!("{message}; its reserve is {} MiB", reserve_bytes >> 20);

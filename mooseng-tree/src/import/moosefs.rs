@@ -139,7 +139,7 @@ impl MooseFs {
 
     /// Describes entries of a directory. Only files and directories have anything to describe.
     pub(super) fn describe(&self, directory: &Path, subjects: &[Subject<'_>]) -> Vec<Result<Description>> {
-        // Each group is one run of a tool: up to `NAMES_MAX` neighbours, or a single file above `BYTES_MAX`.
+        // Each group is one survey: up to `NAMES_MAX` neighbours, or a single file above `BYTES_MAX`.
         let groups: Vec<_> = subjects
             .chunk_by(|one, other| one.stat.len() <= BYTES_MAX && other.stat.len() <= BYTES_MAX)
             .flat_map(|group| group.chunks(NAMES_MAX))

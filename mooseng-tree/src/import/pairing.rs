@@ -60,8 +60,9 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
     };
     let earlier = job.state.get::<Pairing>(Table::Pairing, &[])?;
     // `doubt` is the reason to refuse the pass. If there is none, `present` is recorded for the next pass. An empty
-    // destination has nothing to lose. One that earlier passes have filled must have the same source. Any other has
-    // content of unknown origin, which must look like a copy of the source.
+    // destination has nothing to lose. One that earlier passes have filled needs a source on the same file system, and
+    // with `--delete` the same directory. Any other has content of unknown origin, which must look like a copy of the
+    // source.
     let mut doubt = match earlier {
         _ if job.options.force || tree.metadata(".")?.size == 0 => None,
         Some(earlier) if earlier.destination_inode == present.destination_inode => {
