@@ -268,10 +268,9 @@ impl ConfigFile {
         let number = number.ok_or_else(|| ConfigError::value("id", "give 1 to 65535"))?;
         self.normalize()?;
         self.check_region()?;
-        let mut names = self.peers.iter().map(|peer| &peer.name).chain([&self.name]);
-        ensure(names.all(|name| name.len() <= TEXT_MAX), "name", || {
-            format!("give names of {TEXT_MAX} bytes at most")
-        })?;
+        let names_fit =
+            self.name.len() <= TEXT_MAX && self.peers.iter().all(|peer| peer.name.len() <= TEXT_MAX);
+        ensure(names_fit, "name", || format!("give names of {TEXT_MAX} bytes at most"))?;
         ensure((1..=9).contains(&self.copies), "copies", || "give 1 to 9".into())?;
         ensure(self.heartbeat_ms >= 10, "heartbeat_ms", || "give at least 10".into())?;
         ensure(self.election_ms >= self.heartbeat_ms.saturating_mul(3), "election_ms", || {

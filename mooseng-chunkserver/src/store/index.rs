@@ -75,7 +75,7 @@ impl Index {
     pub(super) fn insert(&mut self, chunk: Arc<Chunk>) {
         self.remove(chunk.id());
         let disk = number(&self.disks, &chunk);
-        // The entry is a placeholder for as long as the chunk exists.
+        // For as long as the chunk exists, the entry only holds its place.
         self.entries[disk].insert(IdleCopy::unusable(chunk.id(), disk));
         self.keep(chunk);
     }
