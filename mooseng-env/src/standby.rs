@@ -72,6 +72,7 @@ impl<T: Send + 'static> Standby<T> {
             self.shared.changed.notify_all();
         }
         let done = work();
+        // The value is still parked, or the standby thread has it. In that case the second pass finds it returned.
         loop {
             let mut slot = self.shared.slot.lock();
             if let Some(value) = slot.parked.take().or_else(|| slot.returned.take()) {
@@ -108,6 +109,7 @@ fn run_standby<T>(shared: &Shared<T>, takeover_delay: Duration, mut serve: impl 
             continue;
         }
         shared.changed.wait_while_for(&mut slot, |slot| !slot.ended, takeover_delay);
+        // With the same count as before the wait and the value still parked, one call has blocked for the whole delay.
         if slot.park_count != seen {
             continue;
         }

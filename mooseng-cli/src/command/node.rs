@@ -209,7 +209,7 @@ impl NodeArgs {
             let first = Location { announced: Address::parse(&address, 0)?, ..location.clone() };
             let mut further_servers = Vec::new();
             for server in config.further_servers {
-                let address = first.of_further_server(server.port_offset)?.announced.to_string();
+                let address = first.with_port_offset(server.port_offset)?.announced.to_string();
                 let name = self.wait(&mut service, masters, |status| registered_name(status, &address))?;
                 further_servers.push(FurtherDaemon { name, address, labels: server.labels });
             }

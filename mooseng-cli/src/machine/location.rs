@@ -36,7 +36,8 @@ impl FurtherAddresses {
     }
 }
 
-/// Returns an address as a configuration has it. Without a port, it follows a change of the daemon's.
+/// Returns an address as a configuration has it. Port 0 is left out, so that the address keeps using the daemon's
+/// port when that changes.
 pub(crate) fn written(address: &Address) -> String {
     if address.port() == 0 { address.host().to_owned() } else { address.to_string() }
 }
@@ -57,8 +58,9 @@ impl Location {
         Ok(Self { id: self.id, listen: listen.with_port(port), announced, further })
     }
 
-    /// Returns where the further server with this port offset listens, and its first address.
-    pub(crate) fn of_further_server(&self, port_offset: u16) -> anyhow::Result<Self> {
+    /// Returns the location of another chunkserver in the same process. Its ports are higher by `port_offset`, and it has only
+    /// the first address.
+    pub(crate) fn with_port_offset(&self, port_offset: u16) -> anyhow::Result<Self> {
         let shifted = |address: &Address| {
             let port = address.port().checked_add(port_offset);
             let too_high = || {

@@ -126,7 +126,7 @@ impl Setup {
             if role == Role::Chunkserver {
                 self.check_disks(node)?;
                 for server in &node.further_servers {
-                    let further = location.of_further_server(server.port_offset)?;
+                    let further = location.with_port_offset(server.port_offset)?;
                     let address = &further.announced;
                     let failure =
                         || format!("a further server cannot listen on {address} (choose another --port)");

@@ -15,11 +15,14 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// A cluster below the format version has no summary, and no TLS.
+    /// A cluster whose format version predates TLS sends no summary, and counts as `off`.
     pub(crate) fn of(status: &ClusterStatus) -> Self {
         let summary = status.reply.security.clone().unwrap_or_default();
+        // The masters withhold the summary from a client of an export, and a master that is still joining has none.
+        if status.is_confined() || !status.has_metadata() {
+            return Self { mode: "unknown", plaintext_regions: summary.plaintext_regions };
+        }
         let mode = match summary.mode() {
-            _ if status.is_confined() || !status.has_metadata() => "unknown",
             pb::TlsMode::Off => "off",
             pb::TlsMode::Optional => "optional",
             pb::TlsMode::Required => "required",

@@ -22,8 +22,9 @@ pub const KEEP_FACTOR: usize = 4;
 
 /// Returns the timers for masters that are up to `rtt` apart, given those for one site.
 ///
-/// The lease is 54 % of the election timeout. It thus covers the round trip that confirms it, the interval to the next
-/// heartbeat, and one TCP retransmission.
+/// The leader lease must cover the round trip that confirms it, the interval to the next heartbeat, and one TCP
+/// retransmission. It lasts 90 % of the voters' promise, which is 3/5 of the election timeout. Seven more round trips of
+/// that timeout therefore give the lease almost four.
 #[must_use]
 pub fn timers(local: Timers, rtt: Duration) -> Timers {
     if rtt.is_zero() {
@@ -77,11 +78,19 @@ pub struct Candidate<'a> {
 /// many, the preferred region ranks above the other data regions, and those above a voter-only or degraded one.
 #[derive(Debug, Default)]
 pub struct LeaderPlacement {
-    /// The voters that are better placed, with whether they reach more regions, and since when.
-    better: BTreeMap<MasterId, (bool, Duration)>,
+    /// The voters that are better placed than the leader.
+    better: BTreeMap<MasterId, Advantage>,
     /// The number of recent transfers.
     transfers: u32,
     last_transfer: Duration,
+}
+
+/// How a voter is better placed than the leader, and since when.
+#[derive(Clone, Copy, Debug)]
+struct Advantage {
+    /// Whether it reaches more regions. Otherwise its region ranks higher.
+    reaches_more: bool,
+    since: Duration,
 }
 
 impl LeaderPlacement {
@@ -108,15 +117,14 @@ impl LeaderPlacement {
         let factor: u32 = 1 << self.transfers.min(DOUBLINGS_MAX);
         // A candidate's wait starts when it is first seen, and restarts when the kind of its advantage changes.
         for candidate in better() {
-            let reaches_more = candidate.reach > leader.reach;
-            let (reached_more, since) = self.better.entry(candidate.id).or_insert((reaches_more, now));
-            if *reached_more != reaches_more {
-                *reached_more = reaches_more;
-                *since = now;
+            let current = Advantage { reaches_more: candidate.reach > leader.reach, since: now };
+            let known = self.better.entry(candidate.id).or_insert(current);
+            if known.reaches_more != current.reaches_more {
+                *known = current;
             }
         }
         let is_due = |candidate: &&Candidate<'_>| {
-            self.better.get(&candidate.id).is_some_and(|&(reaches_more, since)| {
+            self.better.get(&candidate.id).is_some_and(|&Advantage { reaches_more, since }| {
                 let delay = if reaches_more { RECONNECT_AFTER } else { PREFER_AFTER };
                 now.saturating_sub(since) >= delay * factor
             })

@@ -1,4 +1,7 @@
-//! Combines a chunk's row with the servers' reports.
+//! Builds the view from which repair chooses a chunk's next step.
+//!
+//! The view combines the chunk's row with the servers' reports. It also says how many replicas the goals want, which of
+//! them must move, and whether the copies must be reconciled.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -83,6 +86,7 @@ impl<'a> Inspector<'a> {
         let replicas = registry.replicas(chunk);
         let Some(row) = row else { return self.without_row(chunk, replicas) };
         let goals = goals.map_or_else(|| Cow::Owned(self.demand(chunk, &row).goals), Cow::Borrowed);
+        // The first goal asks for the most copies. A goal with an erasure code is the only one.
         let goal = &goals[0];
         let code = row.layout.code();
         let has_shards =
@@ -112,7 +116,7 @@ impl<'a> Inspector<'a> {
         let is_serving = |server| availabilities.of(server) == Availability::Serving;
         let damaged: Vec<_> = registry.damaged(chunk).filter(|(server, ..)| is_serving(*server)).collect();
         let Ok(servers) = row.layout.copies() else {
-            // Only the writer knows the state of an uncommitted chunk.
+            // The chunk is erasure-coded. Only the writer knows the state of an uncommitted chunk.
             let code = match code {
                 Some(code) if !row.is_uncommitted() => code,
                 _ => return ChunkState::Nothing,
@@ -127,6 +131,7 @@ impl<'a> Inspector<'a> {
             view.salvage = Salvage::of_shards(&damaged, row.committed, &good, code.data());
             return ChunkState::Encoded { row, code, view };
         };
+        // The chunk has full copies.
         let full_copies = replicas.iter().filter(|(_, index, _)| *index == 0);
         let reported: Vec<(ServerId, Copy)> = full_copies.map(|(server, _, copy)| (*server, *copy)).collect();
         let full: Vec<Goal> = goals.iter().map(Goal::while_written).collect();
@@ -195,7 +200,7 @@ impl<'a> Inspector<'a> {
         // the masters may have been rolled back, and its file may still exist somewhere.
         // A chunk of another cell is never touched, unless the cell map records that cell's removal.
         let is_own = state.chunk_table().has_issued(chunk) || state.cell_map().was_removed(chunk.cell());
-        // The copies of a reserved id wait for its commit or the end of its reservation, which both mark it.
+        // The copies of a reserved id wait for its commit or the end of its reservation. Both have the chunk examined again.
         if replicas.is_empty()
             || !is_own
             || state.chunk_table().is_dead(chunk)
@@ -245,17 +250,23 @@ fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView)
     // Listed copies with such a version cannot wait if the chunk needs repair, or if their versions differ.
     let is_urgent =
         listed.iter().any(is_of_lost_history) && (needs_repair || listed.iter().min() != listed.iter().max());
+    // Otherwise they are reconciled only once an operator has confirmed the restore, because that discards lost writes.
     let may_overwrite = !state.timelines().timeline().holds_deletions
         && listed.iter().chain(&unlisted).any(is_of_lost_history);
-    view.differs |= !listed.is_empty() && !view.leased && (may_be_repeated || is_urgent || may_overwrite);
+    let needs_reconciling =
+        !listed.is_empty() && !view.leased && (may_be_repeated || is_urgent || may_overwrite);
+    // Repair then treats the chunk as after the death of a writer.
+    view.differs |= needs_reconciling;
 }
 
 /// Returns the server in the row that rebuilds a copy from damaged ones. One that reports a damaged copy is preferred,
-/// because its release supports that.
+/// because that shows that its software version can salvage.
 fn salvage_target(registry: &Registry, view: &ChunkView) -> Option<ServerId> {
     let lost = view.listed.iter().filter(|(_, state)| *state == CopyState::Lost).map(|(server, _)| *server);
-    lost.filter(|server| registry.get(*server).is_some_and(KnownServer::has_space_for_chunk))
-        .min_by_key(|server| view.salvage.sources.iter().all(|(source, _)| source != server))
+    let with_space =
+        lost.filter(|server| registry.get(*server).is_some_and(KnownServer::has_space_for_chunk));
+    let is_source = |server: &ServerId| view.salvage.sources.iter().any(|(source, _)| source == server);
+    with_space.clone().find(is_source).or_else(|| with_space.clone().next())
 }
 
 /// Returns the chunk's balancing transfer, unless the target server, or the disk that received the copy, is now being
@@ -324,6 +335,7 @@ fn shard_view(
         let is_drained = copy.leaving || mode(server) == Some(ServerMode::Draining);
         is_drained && !stays(server) && !servers.contains(server)
     });
+    // Shards leave draining servers, servers with two of them, and draining disks whose server cannot keep them.
     let leaving = drained.chain(unwelcome.map(|(server, ..)| *server)).chain(crowded(&listed));
     let transfer = transfer(registry, ledger, chunk, replicas)
         .filter(|transfer| row.layout.code().is_some() && !transfer.is_over(&servers, servers.len()));

@@ -1,4 +1,4 @@
-//! `SIOCOUTQ` (`tcp(7)`), which no safe library offers.
+//! `SIOCOUTQ` (`tcp(7)`), which no safe library offers. `libc` has its number under the name `TIOCOUTQ`.
 #![expect(unsafe_code, reason = "one system call without a safe wrapper")]
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};

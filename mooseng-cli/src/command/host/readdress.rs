@@ -289,7 +289,7 @@ impl Host {
     /// Returns where the further servers of the chunkserver are. They move with it.
     fn further_servers(&self) -> anyhow::Result<Vec<Location>> {
         let Some(first) = self.daemons.get(&Role::Chunkserver) else { return Ok(Vec::new()) };
-        self.port_offsets.iter().map(|offset| first.of_further_server(*offset)).collect()
+        self.port_offsets.iter().map(|offset| first.with_port_offset(*offset)).collect()
     }
 
     fn client(&self, target: &Target) -> anyhow::Result<Masters> {

@@ -137,7 +137,7 @@ impl FileSystem {
         let path = path.as_ref().to_owned();
         self.walk("remove_dir_all", move |walk| {
             let place = walk.resolve(&path, LastLink::Keep)?;
-            let (parent, name) = place.named(libc::EINVAL)?;
+            let (parent, name) = place.name_or(libc::EINVAL)?;
             let top = place.existing()?;
             ensure(matches!(top.kind, FileKind::Directory | FileKind::Symlink), libc::ENOTDIR)?;
             ensure(top.inode.cell() == parent.cell(), libc::EBUSY)?;

@@ -105,7 +105,7 @@ impl FileSystem {
         self.walk("remove_file", move |walk| {
             let fs = walk.fs;
             let place = walk.resolve(&path, LastLink::Keep)?;
-            let name = place.named(libc::EISDIR)?;
+            let name = place.name_or(libc::EISDIR)?;
             place.existing()?;
             Ok(fs.remove(name, false)?)
         })
@@ -117,7 +117,7 @@ impl FileSystem {
         self.walk("remove_dir", move |walk| {
             let fs = walk.fs;
             let place = walk.resolve(&path, LastLink::Keep)?;
-            let name = place.named(libc::EINVAL)?;
+            let name = place.name_or(libc::EINVAL)?;
             place.existing()?;
             Ok(fs.remove(name, true)?)
         })
@@ -142,16 +142,17 @@ impl FileSystem {
             let from = walk.resolve(&from, LastLink::Keep)?;
             let to = walk.resolve(&to, LastLink::Keep)?;
             check_same_cell(from.directory.inode.cell(), to.directory.inode.cell())?;
-            let old @ (old_parent, _) = from.named(libc::EBUSY)?;
+            let old @ (old_parent, _) = from.name_or(libc::EBUSY)?;
             let new @ (new_parent, _) =
-                to.named(if mode == RenameMode::NoReplace { libc::EEXIST } else { libc::EBUSY })?;
+                to.name_or(if mode == RenameMode::NoReplace { libc::EEXIST } else { libc::EBUSY })?;
             check_rename(&from, &to, mode)?;
             Ok(fs.connection.change(
                 fs.credentials.program(),
                 old_parent,
                 &[old_parent, new_parent],
                 &[old, new],
-                |cell, named| match named {
+                // `existing` has the objects that the two names refer to.
+                |cell, existing| match existing {
                     // As in `rename(2)`, nothing happens if both names refer to the same object.
                     [source, target] if source == target && mode != RenameMode::NoReplace => Ok(()),
                     _ => cell.rename(fs.ids(), old, new, mode, None),

@@ -72,7 +72,7 @@ impl Place {
     }
 
     /// Returns the last name, or fails with `errno` if there is none.
-    pub(super) fn named(&self, errno: i32) -> io::Result<Name<'_>> {
+    pub(super) fn name_or(&self, errno: i32) -> io::Result<Name<'_>> {
         Ok((self.directory.inode, self.name.as_ref().ok_or_else(|| os(errno))?))
     }
 
@@ -80,7 +80,7 @@ impl Place {
     pub(super) fn vacant(&self, kind: FileKind) -> io::Result<Name<'_>> {
         ensure(self.object.is_none(), libc::EEXIST)?;
         ensure(!self.has_trailing_slash || kind == FileKind::Directory, libc::ENOENT)?;
-        self.named(libc::EEXIST)
+        self.name_or(libc::EEXIST)
     }
 
     pub(super) fn is_below(&self, object: &Attributes) -> bool {

@@ -53,7 +53,9 @@ impl AttrSender {
             let Some(change) = core.attrs.begin() else { return Ok(()) };
             change
         };
-        let sent = MasterClient::passing(Needs::File(loaded.id), || self.set_attributes(loaded.id, change));
+        let sent = MasterClient::overtaking_unrelated_ops(Needs::File(loaded.id), || {
+            self.set_attributes(loaded.id, change)
+        });
         let mut core = loaded.lock();
         // A refused change is not retried, because it would be refused again.
         let is_done = matches!(&sent, Ok(_) | Err(ClientError::Refused(_)));
@@ -71,7 +73,7 @@ impl AttrSender {
     }
 
     /// Like `send_attributes`, but ignores a refusal, so that the content that follows is still saved.
-    pub(crate) fn send_attributes_once(&self, loaded: &Inode) -> Result<()> {
+    pub(crate) fn send_attributes_ignoring_refusal(&self, loaded: &Inode) -> Result<()> {
         match self.send_attributes(loaded) {
             Err(ClientError::Refused(refusal)) => {
                 tracing::warn!(inode = %loaded.id, %refusal, "the masters refused the attributes of a new file; dropping them");

@@ -232,7 +232,10 @@ impl Client {
         self.threads.spawn("session", move || {
             let run = || keepalive::run(&weak, &masters, &events, &receiver);
             // Its other requests must not delay the keep-alives while operations wait for chunkservers.
-            masters.failure().threads().contain(|| MasterClient::passing(Needs::Nothing, run));
+            masters
+                .failure()
+                .threads()
+                .contain(|| MasterClient::overtaking_unrelated_ops(Needs::Nothing, run));
             if let (Err(error), Some(client)) = (masters.failure().check(), weak.upgrade()) {
                 client.abandon(&error);
             }

@@ -115,7 +115,7 @@ impl Executor {
         watch: impl FnMut(&O, &InodeGuard<'_>),
     ) -> Result<O::Output> {
         let steps = || self.run_steps(inode, operation, wait_limit, watch);
-        let run = || MasterClient::passing(Needs::File(inode.id), steps);
+        let run = || MasterClient::overtaking_unrelated_ops(Needs::File(inode.id), steps);
         self.masters.revocations.scope(Subject::Data(inode.id), run)
     }
 
@@ -323,7 +323,7 @@ impl Executor {
             }
         };
         let Some((ctime, attr_change)) = first_commit else {
-            self.attr_sender.send_attributes_once(&loaded)?;
+            self.attr_sender.send_attributes_ignoring_refusal(&loaded)?;
             return self.masters.files().commit_write(inode, job);
         };
 
@@ -403,7 +403,9 @@ impl Executor {
     fn send_attributes_in_background(self: &Arc<Self>, inode: &Arc<Inode>) {
         let this = Arc::clone(self);
         let inode = Arc::clone(inode);
-        self.flushers.workers.try_submit(move || drop(this.attr_sender.send_attributes_once(&inode)));
+        self.flushers
+            .workers
+            .try_submit(move || drop(this.attr_sender.send_attributes_ignoring_refusal(&inode)));
     }
 
     /// Runs copies of a flush on other threads, so that its chunks are synced in parallel.

@@ -39,12 +39,12 @@ impl MasterClient {
 
     /// Runs `requests`, which may pass the queued operations that they do not need while those wait for chunkservers.
     /// With [`Needs::Nothing`] they fail instead. An enclosing call takes precedence.
-    pub(crate) fn passing<T>(needs: Needs, requests: impl FnOnce() -> T) -> T {
+    pub(crate) fn overtaking_unrelated_ops<T>(needs: Needs, requests: impl FnOnce() -> T) -> T {
         with_value(&NEEDS, NEEDS.get().or(Some(needs)), requests)
     }
 
     /// Flushes all earlier delegated operations to the masters, except those that the request is
-    /// [passing](MasterClient::passing).
+    /// [passing](MasterClient::overtaking_unrelated_ops).
     pub(crate) fn flush_ops(&self) -> Result<()> {
         let Some(count) = self.op_queue.unsent() else { return Ok(()) };
         let Some(needs) = NEEDS.get() else { return self.op_sender().reach(Goal::Sent { count }) };
@@ -60,7 +60,7 @@ impl MasterClient {
     /// masters' attributes of those are out of date.
     pub(super) fn flush_ops_in(&self, directory: InodeId) -> Result<BTreeSet<InodeId>> {
         let Some(count) = self.op_queue.unsent() else { return Ok(BTreeSet::new()) };
-        Self::passing(Needs::Object(directory), || self.flush_ops())?;
+        Self::overtaking_unrelated_ops(Needs::Object(directory), || self.flush_ops())?;
         Ok(self.op_queue.read(|queue| if queue.is_sent(count) { BTreeSet::new() } else { queue.concerned() }))
     }
 
@@ -71,7 +71,7 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn(u64) -> R,
     ) -> Result<R::Reply> {
-        Self::passing(Needs::Object(object), || self.query(what, make))
+        Self::overtaking_unrelated_ops(Needs::Object(object), || self.query(what, make))
     }
 }
 

@@ -94,7 +94,7 @@ impl NamespaceRequests<'_> {
 
     pub(crate) fn set_attr(&self, inode: InodeId, change: SetAttr) -> Result<AttrReply<Attributes>> {
         let set = || self.masters.mutate("setattr", |meta| pb::SetAttrRequest::new(meta, inode, change));
-        let reply = MasterClient::passing(Needs::Object(inode), set)?;
+        let reply = MasterClient::overtaking_unrelated_ops(Needs::Object(inode), set)?;
         Ok(attr_reply(&reply)?)
     }
 
@@ -112,7 +112,7 @@ impl NamespaceRequests<'_> {
         let send = || {
             self.masters.mutate("create", |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() })
         };
-        let reply = MasterClient::passing(Needs::Object(parent), send)?;
+        let reply = MasterClient::overtaking_unrelated_ops(Needs::Object(parent), send)?;
 
         if reply.delegated {
             self.masters.supports_deferred.store(true, Ordering::Relaxed);

@@ -1,11 +1,22 @@
 //! Decides whether the uncommitted changes of a write lease already are part of the file. Pure.
+//!
+//! An overwrite in place reaches the chunk that readers use anyway. If it changes no version, length or hole, it is
+//! visible without a commit, and a sync can defer that commit.
+//!
+//! The lease numbers its changes. `confirmed` is the last one that the chain has acknowledged, `synced` the last on the
+//! disks, `committed` the last that the masters know, and `deferred` the last whose commit a sync has deferred.
 
 use super::{Copies, WriteLease};
 
 impl WriteLease {
     /// Whether acknowledged data would be lost with the lease.
     pub(crate) fn is_at_risk(&self) -> bool {
-        self.confirmed > self.committed.max(self.deferred) || self.is_unsynced()
+        self.needs_commit() || self.is_unsynced()
+    }
+
+    /// Whether a change is neither committed nor covered by a deferred commit.
+    fn needs_commit(&self) -> bool {
+        self.confirmed > self.committed.max(self.deferred)
     }
 
     pub(crate) fn has_deferred_commit(&self) -> bool {
@@ -15,7 +26,7 @@ impl WriteLease {
     /// Whether readers of the committed chunk, which begins at the file offset `start`, get all acknowledged data.
     /// `has_holes` says whether the file may have holes, and `is_tail` whether the chunk is an open tail.
     pub(crate) fn is_in_file(&self, start: u64, has_holes: bool, is_tail: bool) -> bool {
-        if self.confirmed <= self.committed.max(self.deferred) {
+        if !self.needs_commit() {
             return true;
         }
         let Some((identity, valid_length)) = self.last_commit else { return false };
