@@ -1,4 +1,4 @@
-//! Brings a tree to rest for a snapshot: recalls its delegations once, and then its write leases with a [`Cutter`].
+//! Brings a tree to rest for a snapshot: recalls its delegations, and then its write leases with a [`Cutter`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::layout::Layout;
 use crate::reply::Reply;
 use crate::tables::{ChunkTableMut, Tables};
 
-/// Adds a copy, if it has the committed version and no write can have occurred since it was made.
+/// Adds a copy, if it has the committed version and no session holds the chunk's write lease.
 pub(crate) fn add(
     tables: &mut Tables,
     chunk: ChunkId,
