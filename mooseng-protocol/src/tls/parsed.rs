@@ -16,8 +16,8 @@ use x509_cert::name::Name;
 
 use super::error::{PkiError, invalid};
 
-/// The attributes of a name that are shown by their usual abbreviation.
-const ABBREVIATIONS: [(ObjectIdentifier, &str); 8] = [
+/// The labels of the attributes of a name. They differ from the library's, and scripts may compare them.
+const LABELS: [(ObjectIdentifier, &str); 14] = [
     (rfc4519::CN, "CN"),
     (rfc4519::C, "C"),
     (rfc4519::L, "L"),
@@ -26,6 +26,12 @@ const ABBREVIATIONS: [(ObjectIdentifier, &str); 8] = [
     (rfc4519::OU, "OU"),
     (rfc4519::DC, "DC"),
     (rfc3280::EMAIL_ADDRESS, "Email"),
+    (rfc4519::SN, "surname"),
+    (rfc4519::STREET, "streetAddress"),
+    (rfc4519::GIVEN_NAME, "givenName"),
+    (ObjectIdentifier::new_unwrap("1.3.6.1.4.1.311.60.2.1.1"), "msJurisdictionLocality"),
+    (ObjectIdentifier::new_unwrap("1.3.6.1.4.1.311.60.2.1.2"), "msJurisdictionStateOrProvince"),
+    (ObjectIdentifier::new_unwrap("1.3.6.1.4.1.311.60.2.1.3"), "msJurisdictionCountry"),
 ];
 
 /// The content of a certificate.
@@ -163,8 +169,8 @@ impl Parsed {
 
 fn show(attribute: &AttributeTypeAndValue) -> String {
     let Some(text) = text_of(attribute) else { return attribute.to_string() };
-    if let Some((_, abbreviation)) = ABBREVIATIONS.iter().find(|(oid, _)| *oid == attribute.oid) {
-        return format!("{abbreviation}={text}");
+    if let Some((_, label)) = LABELS.iter().find(|(oid, _)| *oid == attribute.oid) {
+        return format!("{label}={text}");
     }
     match DB.find_names_for_oid(attribute.oid).min_by_key(|name| name.len()) {
         Some(name) => format!("{name}={text}"),
@@ -204,7 +210,15 @@ mod tests {
 
     #[test]
     fn attributes_without_an_abbreviation_keep_their_names() {
-        let value = der::Any::new(Tag::PrintableString, &b"7"[..]).unwrap();
-        assert_eq!(show(&AttributeTypeAndValue { oid: rfc4519::SERIAL_NUMBER, value }), "serialNumber=7");
+        for (oid, expected) in [
+            ("2.5.4.4", "surname=7"),
+            ("2.5.4.5", "serialNumber=7"),
+            ("2.5.4.9", "streetAddress=7"),
+            ("2.5.4.42", "givenName=7"),
+            ("1.3.6.1.4.1.311.60.2.1.3", "msJurisdictionCountry=7"),
+        ] {
+            let value = der::Any::new(Tag::PrintableString, &b"7"[..]).unwrap();
+            assert_eq!(show(&AttributeTypeAndValue { oid: oid.parse().unwrap(), value }), expected);
+        }
     }
 }
