@@ -61,7 +61,7 @@ impl Group {
 
     /// Returns the claimed addresses that the runtime is to try, beside the links.
     pub(crate) fn probes(&self) -> BTreeMap<MasterId, String> {
-        self.routes.claims(false).collect()
+        self.routes.unreached_claims().collect()
     }
 }
 
@@ -99,12 +99,12 @@ impl AddressHandler<'_> {
         self.routes.reached(id, address);
     }
 
-    /// Returns this master's claim, if one is due. One that hears from no leader claims too: it may have returned from
-    /// an address that was recorded without its knowledge.
+    /// Returns this master's claim, if one is due. A master that hears from no leader claims too: it may have returned
+    /// from an address that was recorded without its knowledge.
     pub(crate) fn take_claim(&mut self, now: Duration) -> Option<AddressClaim> {
         let follows = has_leader(self.node, self.is_removed);
         let has_moved = self.routes.has_moved(self.config);
-        let reached: Vec<_> = self.routes.claims(true).map(|(_, address)| address).collect();
+        let reached: Vec<_> = self.routes.reached_claims().map(|(_, address)| address).collect();
         if follows && !has_moved && reached.is_empty() {
             // There is nothing to claim or to confirm, so the next claim is postponed.
             *self.next_claim = now + PATIENCE;

@@ -103,9 +103,17 @@ impl Routes {
         is_new
     }
 
-    /// Returns the claimed addresses at which their members have answered if `is_reached`, and otherwise the other
-    /// ones.
-    pub(super) fn claims(&self, is_reached: bool) -> impl Iterator<Item = (MasterId, String)> {
+    /// Returns the claimed addresses at which their members have answered.
+    pub(super) fn reached_claims(&self) -> impl Iterator<Item = (MasterId, String)> {
+        self.claims(true)
+    }
+
+    /// Returns the claimed addresses at which their members have not answered yet.
+    pub(super) fn unreached_claims(&self) -> impl Iterator<Item = (MasterId, String)> {
+        self.claims(false)
+    }
+
+    fn claims(&self, is_reached: bool) -> impl Iterator<Item = (MasterId, String)> {
         let routes = self.members.iter().filter(move |(_, route)| route.is_reached == is_reached);
         routes.filter_map(|(id, route)| Some((*id, route.claim.as_ref()?.0.address.clone())))
     }

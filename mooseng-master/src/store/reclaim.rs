@@ -24,6 +24,7 @@ impl FjallStore {
     }
 
     /// Revokes the views that keep more than one table's worth of replaced rows on the disk. Returns how many.
+    /// A *view* is a reader's unchanging state of the store, as for a backup.
     pub(crate) fn revoke_costly_views(&self) -> usize {
         let engine = self.engine();
         let current = engine.rows.tree.current_version().iter_tables().map(|table| table.id()).collect();
@@ -54,7 +55,8 @@ impl FjallStore {
         let tree = &engine.rows.tree;
         let items = tree.approximate_len().max(1) as u64;
         let tombstones = tree.tombstone_count();
-        let live_bytes = tree.disk_space() / items * items.saturating_sub(2 * tombstones);
+        // Each tombstone is an item itself, and hides one more.
+ let live_bytes = tree.disk_space() / items * items.saturating_sub(2 * tombstones);
         if tombstones * ITEMS_PER_TOMBSTONE < items || live_bytes >= free_bytes {
             return Ok(());
         }
@@ -64,10 +66,12 @@ impl FjallStore {
         self.delete_replaced_tables().map(drop)
     }
 
-    /// Returns a sequence number below which nothing reads any more, or `None` if readers never pause.
+    /// Waits for a moment without readers, and deletes the tables that compactions have replaced. Returns the sequence
+    /// number below which nothing reads any more, or `None` if the readers never pause.
     fn delete_replaced_tables(&self) -> Result<Option<u64>, fjall::Error> {
         for _ in 0..IDLE_POLLS_MAX {
-            let idle = self
+            // Every reader holds a reference to the engine, so a count of 1 means that there is none.
+ let idle = self
                 .lock()
                 .as_ref()
                 .filter(|engine| Arc::strong_count(engine) == 1)

@@ -13,7 +13,7 @@ use std::time::Duration;
 use mooseng_meta::{CutBlocker, LeaseConflict};
 use mooseng_types::{CellId, SessionId};
 
-/// The time limit of the first attempt, plus [`ROUND_TRIPS`] to the farthest client.
+/// The time limit of the first attempt. [`ROUND_TRIPS`] to the farthest client are added to it.
 pub(crate) const HOLD: Duration = Duration::from_secs(1);
 /// A recall takes a round trip each to arrive, to write, to sync and to commit.
 const ROUND_TRIPS: u32 = 4;

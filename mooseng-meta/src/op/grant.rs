@@ -2,6 +2,8 @@
 //!
 //! Each lease has its own chunk version. A server that missed a lease has an older version and is fenced off; a session
 //! whose lease ended cannot commit, because the version has advanced.
+//!
+//! `LeaseHeld` makes the client ask again, so it also stands for obstacles other than a lease that will pass.
 
 use mooseng_types::{
     Attributes, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FormatVersion,
@@ -124,7 +126,8 @@ fn grant_copies(
     let has_failed_server = current.iter().any(|server| servers.failed.contains(server));
     // A repeated request keeps the version. A new one would fence the holder's own writes that are in flight.
     if row.lease == Some(session) && !has_failed_server && !servers.renew {
-        suspension::end(tables, chunk);
+ // A cut may have suspended the lease while its session was lapsed.
+ suspension::end(tables, chunk);
         return Ok(grant_reply(tables, chunk, &row, Age::Existing, attr));
     }
 
@@ -242,7 +245,7 @@ fn patch(
     Ok(create_chunk(tables, session, place, patch, Layout::Copies(chosen), Some(below), attr))
 }
 
-/// Invalidates full copies that are being decoded from the shards and the previous state of their patch.
+/// Invalidates a merge of these shards and their patch into full copies, because the patch is about to change.
 fn invalidate_merge(tables: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
     let Some(mut row) = tables.chunk(encoded) else { return Ok(()) };
     let is_being_decoded = row.committed < row.granted && row.layout.code().is_some() && !row.is_shared();
@@ -382,8 +385,9 @@ fn create_chunk(
     tables.place_chunk(chunk, place.inode, place.index);
     tables.set_lease(chunk, &mut row, Some(session));
     tables.put_chunk(chunk, &row);
-    if let Some(base) = &row.below
-        && tables.shared_chunks().supports_integrity()
+    // A patch over a shared chunk is later merged into a new chunk, its *successor*, whose id is reserved now.
+ if let Some(base) = &row.below
+ && tables.shared_chunks().supports_integrity()
         && tables.shared_chunks().is_shared_chunk(base.chunk)
     {
         tables.shared_chunks_mut().reserve_successor(chunk);

@@ -1,4 +1,4 @@
-//! Queries about confined sessions.
+//! Queries about confined sessions: those of an export's clients, which see only the tree below one directory.
 
 use mooseng_types::{CellId, Export, ExportId, InodeId, SessionId};
 
@@ -13,6 +13,9 @@ use crate::tables::SessionTable;
 
 impl Confinement {
     /// Returns the confinement of an export's sessions in a cell. `root_state` is any copy of the root cell.
+    ///
+    /// The sessions see the export's directory if it is in this cell, and the whole cell if that lies inside the export.
+    /// Otherwise their root is `nowhere`, an inode that does not exist, and they see nothing.
     #[must_use]
     pub fn of(export: &Export, cell: CellId, root_state: &MetaState) -> Self {
         let Export { id, generation, root, read_only, squash, anon_uid, anon_gid, .. } = *export;
@@ -21,14 +24,16 @@ impl Confinement {
         if let Some(root) = map.export_root_in(export, cell) {
             return Self { root, ..own };
         }
-        let is_below = |junction: &&Junction| {
+        // `pinned` lists the directories on the path to the junction.
+ let is_inside_export = |junction: &&Junction| {
             export.cell == CellId::ROOT && junction.pinned().any(|inode| inode == root)
         };
-        match map.junction_of(cell).filter(is_below) {
+        match map.junction_of(cell).filter(is_inside_export) {
             Some(junction) if root_state.session_table().view(own, None).sees(junction.inode) => {
                 Self { root: cell.root(), ..own }
             }
-            // A directory above the cell denies the search. Data that was accepted before can still be saved.
+            // The permissions of a directory above the cell hide it. The sessions stay writable, so that they can save
+ // the data that they accepted before.
             Some(_) => Self { root: nowhere(cell), ..own },
             None => Self { root: nowhere(cell), read_only: true, ..own },
         }

@@ -3,7 +3,7 @@
 //! The *ledger* is shared memory with the records from which a new process, the *successor*, takes over a mount.
 //!
 //! A successor does not know which requests reached the masters. It returns every delegation, which is harmless if it has
-//! none, and assumes that the masters have every lock for an owner that was changing its own.
+//! none. If an owner had a request in flight, the successor assumes that the masters may hold any lock for that owner.
 
 use mooseng_types::InodeId;
 use mooseng_types::lock::{Lock, LockMode, LockOwner, LockRange};
@@ -36,8 +36,9 @@ impl Locks {
 
     pub(crate) fn records(&self, inode: InodeId) -> Vec<Record> {
         let mut records = Vec::new();
-        for (key, (_, programs)) in self.fenced.iter().filter(|((of, _), _)| *of == inode) {
-            let (_, owner) = *key;
+        for (key, (_process, programs)) in &self.fenced {
+ let (file, owner) = *key;
+ if file != inode { continue; }
             let status =
                 if self.forfeited.contains(key) { OwnerStatus::Forfeited } else { OwnerStatus::Fenced };
             records.extend(programs.iter().map(|program| Record::Owner(inode, owner, *program, status)));
@@ -72,14 +73,17 @@ impl Locks {
         fate: impl Fn(InodeId, LockOwner) -> LockRecovery,
         now: Conditions,
     ) {
+        // The files come first, because their locks and owners are added to them.
         for record in records {
             let Record::Locked { inode, is_local, generation } = *record else { continue };
+            // A file's locks are local to the mount if the masters did not support locks when it got its first one.
             let mut file = FileLocks::new(inode, Conditions { is_supported: !is_local, ..now });
             file.recall();
             self.files.insert(inode, file);
             self.active.insert(inode);
             self.role = self.role.or(generation.map(CellRole::Serving));
         }
+        // The locks that programs keep.
         for record in records {
             if let Record::Lock(inode, lock) = *record
                 && fate(inode, lock.owner) == LockRecovery::Kept
@@ -89,6 +93,7 @@ impl Locks {
                 file.stored.set(lock);
             }
         }
+        // The owners, of which some are fenced or may have further locks at the masters.
         for record in records {
             let Record::Owner(inode, owner, program, status) = *record else { continue };
             self.inherit_owner((inode, owner), program, status, fate(inode, owner));

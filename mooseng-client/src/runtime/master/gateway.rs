@@ -50,13 +50,14 @@ impl MasterClient {
         GatewayRequests { masters: self }
     }
 
-    /// Whether this client is a gateway, which has acknowledged none of its dirty data.
+    /// Whether this client is a gateway, which has acknowledged none of its dirty data to its S3 clients.
     pub(crate) fn is_gateway(&self) -> bool {
         mooseng_protocol::s3::is_gateway_session(&self.instance)
     }
 }
 
 impl GatewayRequests<'_> {
+    /// Replaces or removes a name. `remover` is the user for whom the masters check a sticky directory.
     pub(crate) fn replace(
         &self,
         (parent, name): (InodeId, &FileName),

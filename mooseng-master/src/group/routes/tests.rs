@@ -78,9 +78,9 @@ fn move_needs_an_answer_at_the_claimed_address() {
         );
         routes.reached(id, "new:2");
         assert_eq!(routes.accepted(id, 0), None);
-        assert_eq!(Vec::from_iter(routes.claims(false)), [(id, "other:2".into())]);
+        assert_eq!(Vec::from_iter(routes.unreached_claims()), [(id, "other:2".into())]);
         routes.reached(id, "other:2");
         assert_eq!(routes.accepted(id, 0).unwrap(), "other:2");
-        assert_eq!(routes.claims(false).count(), 0);
+        assert_eq!(routes.unreached_claims().count(), 0);
     }
 }

@@ -76,8 +76,8 @@ impl Change for pb::ReserveChunksRequest {
     }
 }
 
-/// Returns the servers of a reservation, unless the class could have better ones. A reservation fixes the servers of many
-/// files, so in a temporary shortage the client uses grants, which decide for each chunk and can wait.
+/// Returns the servers of a reservation, or `None` if the placement falls short of the class. A reservation fixes the
+/// servers of many files, so in a temporary shortage the client uses grants, which decide for each chunk and can wait.
 fn place(
     space: &Space<'_>,
     state: &MetaState,
@@ -90,8 +90,8 @@ fn place(
     let choice = place_in(space.cluster, state, now, Some(&class), space.cluster.location_of(conn), failed);
     let is_complete =
         choice.missing.is_empty() || choice.placed.len() >= space.copies_possible(state, &class);
-    let is_right = choice.placed.iter().all(|placed| placed.is_right);
-    (is_complete && is_right && !choice.must_wait).then(|| choice.servers())
+    let matches_labels = choice.placed.iter().all(|placed| placed.is_right);
+    (is_complete && matches_labels && !choice.must_wait).then(|| choice.servers())
 }
 
 /// Builds the reply to a session's request for `count` ids.
@@ -121,7 +121,8 @@ pub(in crate::service) fn reply(
     let writer = cluster.location_of(conn).map_or("", |place| place.region);
     let chain = cluster.registry.chain(writer, first, &row.servers, now.mono);
     if chain.len() < row.servers.len() {
-        let is_forgotten = |id: &ServerId| state.servers().iter().all(|known| known.server != *id);
+        // A server that was removed from the cluster will not return. Any other may yet register with this leader.
+ let is_forgotten = |id: &ServerId| state.servers().iter().all(|known| known.server != *id);
         return Err(if row.servers.iter().any(is_forgotten) {
             FsError::NoSpace.into()
         } else {

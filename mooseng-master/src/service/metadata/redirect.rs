@@ -1,4 +1,7 @@
-//! Sends the readers of a chunk that their cell cannot supply to the same content in a mirror or member.
+//! Redirects reads to another cell.
+//!
+//! If this cell cannot supply a chunk, it asks the other cells of its directory, the mirrors or members. One that has the
+//! same content *offers* its copies, and the reader gets their locations.
 
 use std::time::Duration;
 
@@ -28,18 +31,22 @@ pub(in crate::service) fn redirect(
     let id = state.cell();
     let now = call.now.mono;
     let siblings = || groups.root().state().cell_map().siblings(id);
-    // Earlier chunkservers would serve a newer version. After a restore, an absent server may have the newest bytes.
-    if siblings().next().is_none()
-        || state.format_version() < FormatVersion::INTEGRITY
-        || state.timelines().timeline().holds_deletions
-    {
+    if siblings().next().is_none() {
+        return Ok(());
+    }
+    // The chunkservers of earlier releases would serve a newer version than the offered one.
+    if state.format_version() < FormatVersion::INTEGRITY {
+        return Ok(());
+    }
+    // Until a restore is confirmed, an absent server may have newer bytes than any other cell.
+    if state.timelines().timeline().holds_deletions {
         return Ok(());
     }
     for location in locations {
         let cell = call.cells.state(id);
         let at = (inode(request.inode), ChunkIndex::from_raw(location.index));
-        let has_failed = request.unreadable && location.index == request.first_index;
-        let is_unreadable = has_failed
+        let fails_now = request.unreadable && location.index == request.first_index;
+        let is_unreadable = fails_now
             || cell.rounds.remote_reads.has_failed(at, now)
             || missing_at(state, &cell.ledger, at).is_some();
         if !is_unreadable {
@@ -48,9 +55,11 @@ pub(in crate::service) fn redirect(
 
         let Some(wanted) = call.locator(state, request.session).replaceable(at) else { continue };
         let reads = &mut call.cells.state(id).rounds.remote_reads;
-        if has_failed && let Some(waited) = reads.note_failure(wanted, now) {
+        if fails_now && let Some(waited) = reads.note_failure(wanted, now) {
             let all_report = siblings().all(|sibling| groups.reports().fresh(sibling.id, now).is_some());
-            if waited < if all_report { PATIENCE } else { PATIENCE_WITH_SILENT_CELL } {
+            let patience = if all_report { PATIENCE } else { PATIENCE_WITH_SILENT_CELL };
+            if waited < patience {
+                // This error makes the reader ask again, by when an offer may have arrived.
                 return Err(FsError::LeaseHeld.into());
             }
         }

@@ -20,8 +20,8 @@ impl Client {
         self.request(|| self.dirs.lookup(self.rooted(parent), name)).map(|attr| self.exported(attr))
     }
 
-    /// Like `lookup`, for callers that cache the result. Also returns how long it may be cached, if less than
-    /// configured. The result is as current as the client's consistency level requires.
+    /// Like `lookup`, for callers that cache the result. Also returns a limit on how long it may be cached, which
+    /// applies besides the configured time. The result is as current as the client's consistency level requires.
     pub fn lookup_cached(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
         let (attr, ttl) = self.request(|| self.dirs.lookup_cached(self.rooted(parent), name))?;
         Ok((self.exported(attr), ttl))
@@ -85,8 +85,8 @@ impl Client {
         self.request(|| self.attrs.fetch_attr(self.rooted(inode))).map(|attr| self.exported(attr))
     }
 
-    /// Like `getattr`, for callers that cache the result. Also returns how long it may be cached, if less than
-    /// configured. The result is as current as the client's consistency level requires.
+    /// Like `getattr`, for callers that cache the result. Also returns a limit on how long it may be cached, which
+    /// applies besides the configured time. The result is as current as the client's consistency level requires.
     pub fn getattr_cached(&self, inode: InodeId) -> Result<(Attr, Duration)> {
         let (attr, ttl) = self.request(|| self.attrs.getattr_cached(self.rooted(inode)))?;
         Ok((self.exported(attr), ttl))
@@ -183,7 +183,8 @@ impl Client {
         self.append_part(file, data, None)
     }
 
-    /// Like [`Client::append`]. With `rest_wait`, no other client appends before the next append, or for that time.
+    /// Like [`Client::append`]. With `rest_wait`, the appends of other clients wait for this client's next one, for
+    /// at most that time.
     pub(crate) fn append_part(
         self: &Arc<Self>,
         file: &OpenFile,
