@@ -1,4 +1,5 @@
-//! Fetches the cell map, also while the root cell has no leader.
+//! Fetches the cell map, also while the root cell has no leader. The map lists the cells of the cluster, and every
+//! master has a copy of it.
 
 use std::sync::mpsc::sync_channel;
 use std::thread;
@@ -32,10 +33,12 @@ pub(crate) fn fetch(masters: &Masters) -> Result<pb::CellMap> {
     drop(sender);
     let mut newest = None::<pb::CellMap>;
     let mut first_reply = None::<Instant>;
+    // The wait has no limit until the first map arrives. It also ends when all calls have ended.
     while let Ok(answer) = answers
         .recv_timeout(first_reply.map_or(Duration::MAX, |at| LEADER_PATIENCE.saturating_sub(at.elapsed())))
     {
         match answer {
+            // The flag says whether the map comes from the leader.
             Ok((map, true)) => return Ok(map),
             Ok((map, false)) => {
                 first_reply.get_or_insert_with(Instant::now);
@@ -44,6 +47,7 @@ pub(crate) fn fetch(masters: &Masters) -> Result<pb::CellMap> {
                     .chain([map])
                     .max_by_key(|map| (map.epoch, map.index, leading_cells(map)));
             }
+            // Another master may still reply. If none does, the call to the leader below returns the error.
             Err(_) => {}
         }
     }
@@ -68,8 +72,9 @@ fn leading_cells(map: &pb::CellMap) -> usize {
     map.cells.iter().filter_map(leading_report).count()
 }
 
-/// Returns one master's map, and whether that master leads the root cell.
+/// Returns a map, and whether it comes from the root cell's leader: the master at `address`, or one that it names.
 fn ask_for_map(masters: &Masters, address: &str) -> Result<(pb::CellMap, bool), CallError> {
+    // With `current`, only the leader replies with a map. Without it, any master returns its own copy.
     let ask = |address, current| masters.call(address, &pb::ListCellsRequest { current }, MAP_TIMEOUT);
     let leader = match ask(address, true) {
         Ok(map) => return Ok((map, true)),
@@ -77,6 +82,7 @@ fn ask_for_map(masters: &Masters, address: &str) -> Result<(pb::CellMap, bool), 
         Err(error @ CallError::Transport(_)) => return Err(error),
         Err(_) => None,
     };
+    // `fetch` asks all of `masters.addresses` anyway, so only a leader outside that list is asked here.
     let unasked = leader.filter(|leader| !masters.addresses.contains(leader));
     match unasked.as_deref().map(|leader| ask(leader, true)) {
         Some(Ok(map)) => Ok((map, true)),

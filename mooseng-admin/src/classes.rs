@@ -1,4 +1,5 @@
-//! Makes new storage classes usable in all cells.
+//! Makes new storage classes usable in all cells. The root cell stores a class, and the other cells then *inherit* it
+//! from there.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ const INHERIT_WAIT: Duration = Duration::from_secs(5);
 const INHERIT_POLL: Duration = Duration::from_millis(20);
 
 impl Masters {
-    /// Makes a derived class available in all cells. Only the root cell creates one at its first use.
+    /// Makes a derived class, which is a variant of another such as `2.trash-24h`, available in all cells. Only the
+    /// root cell creates such a class at its first use, so this assigns it there to no inodes.
     pub fn derive_class(&self, name: &str, notice: impl Fn(&str)) -> Result<()> {
         self.call_leader(&pb::SetClassRequest { name: name.into(), inodes: Vec::new(), dry_run: false })?;
         self.await_classes(&[name], notice);
@@ -27,6 +29,7 @@ impl Masters {
         // The classes are stored, so a failure here is no error.
         let Ok(cluster) = Cluster::fetch(&self.clone().in_background()) else { return };
         let clock = SystemClock::default();
+        // The leaders of these cells have not reported recently, so they are neither probed nor waited for.
         let silent = cluster.silent();
         for cell in cluster.active() {
             let masters = cluster.masters(cell);

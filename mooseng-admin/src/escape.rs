@@ -13,6 +13,7 @@ pub fn raw_name(name: &[u8]) -> String {
     for chunk in name.utf8_chunks() {
         for (at, letter) in chunk.valid().char_indices() {
             match escaped_byte(&chunk.valid().as_bytes()[at..]) {
+                // The name itself contains what looks like an escape sequence, so its backslash is escaped.
                 Some(_) => push_escaped(&mut shown, b"\\"),
                 None => shown.push(letter),
             }

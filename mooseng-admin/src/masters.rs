@@ -32,7 +32,7 @@ pub(crate) const MASTERS_MAX: usize = 32;
 /// Enough for a check of a billion files, which the leader may also have to finish before another scan.
 const SCAN_TIMEOUT: Duration = Duration::from_hours(12);
 
-/// The masters to contact, and the credentials. Calls go to the root cell, or to the one that is bound.
+/// The masters to contact, and the credentials. Calls go to the root cell, unless `with_cell` has selected another.
 #[derive(Clone, Debug)]
 pub struct Masters {
     /// The addresses as `HOST:PORT`, in the order in which they are tried.
@@ -79,7 +79,7 @@ impl Masters {
         Self { admin_remedy: remedy.into(), ..self }
     }
 
-    /// Returns that advice.
+    /// Returns the advice with which a call fails if it needs an administrator, and the credentials are a client's.
     #[doc(hidden)]
     pub fn admin_remedy(&self) -> &str {
         &self.admin_remedy
@@ -207,8 +207,10 @@ struct LeaderSearch<'a> {
     addresses: Vec<String>,
     /// How many addresses this round has tried.
     tried: usize,
-    /// The last error, and its sender's position in `addresses`. A hint at that sender does not replace it.
+    /// The last error, and the position in `addresses` of the master that caused it. If another master then names that
+    /// one as the leader, the error stays, so that the final message says why the leader did not serve the call.
     last_error: Option<(usize, CallError)>,
+    /// The guard from `Masters::begin_wait`, once a whole round has failed. Dropping it ends the announced wait.
     wait: Option<Box<dyn Any>>,
 }
 
@@ -221,7 +223,7 @@ impl<'a> LeaderSearch<'a> {
         Self { masters, clock: SystemClock::default(), addresses, tried: 0, last_error: None, wait: None }
     }
 
-    /// Pauses after each round, and then fails if the time is over.
+    /// Returns the next master to try. After a round over all addresses it pauses, and fails if the time is over.
     fn next_address(&mut self) -> Result<String> {
         while self.tried == self.addresses.len() {
             if !self.masters.is_background {
@@ -237,6 +239,7 @@ impl<'a> LeaderSearch<'a> {
         Ok(self.addresses[self.tried - 1].clone())
     }
 
+    /// Records a failed attempt. If the error names the leader, moves that to the front of the untried addresses.
     fn record(&mut self, error: CallError) {
         if let CallError::NotLeader { leader: Some(leader) } = &error {
             add_address(&mut self.addresses, leader);

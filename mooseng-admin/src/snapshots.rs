@@ -8,8 +8,9 @@ use mooseng_protocol::pb;
 use crate::error::{Error, Result};
 use crate::masters::Masters;
 
-/// How long writers get to flush, and when the wait is first mentioned.
+/// How long writers get to flush.
 const WAIT_MAX: Duration = Duration::from_secs(120);
+/// After this time, the caller receives a notice about the writer that it waits for.
 const NOTE_AFTER: Duration = Duration::from_secs(5);
 /// The bounds of the pause between two requests.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -56,6 +57,7 @@ pub fn until_taken<E: From<Error>>(
             return Ok(reply);
         }
         let writer = match reply.blocking_session {
+            // The reply names no session.
             0 => "a mount".into(),
             session => format!("session {session}"),
         };

@@ -36,6 +36,7 @@ impl Masters {
         let mut replies = Vec::new();
         let mut errors = Vec::new();
         let mut pending = Vec::new();
+        // `addresses` grows as replies name further masters. This many of them have been asked.
         let mut asked = 0;
         let mut asked_at = Instant::now();
         loop {

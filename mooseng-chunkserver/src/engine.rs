@@ -245,13 +245,23 @@ impl ChunkEngine {
         for disk in store.disks().iter().filter(|disk| !disk.failed()) {
             disk.probe();
             disk.space().purge_quarantine(disk.expiry_time(now));
-            (0..COMPACTIONS_PER_ROUND).all(|_| store.compact(disk, now.mono));
+            for _ in 0..COMPACTIONS_PER_ROUND {
+                let has_more = store.compact(disk, now.mono);
+                if !has_more {
+                    break;
+                }
+            }
         }
         for disk in store.disks().iter() {
             store.expire_deliveries(now.mono, disk);
         }
         for scrubber in self.reporter.scrubbers.iter() {
-            (0..PIECES_PER_ROUND).all(|_| scrubber.step(store, &self.reporter.events, now));
+            for _ in 0..PIECES_PER_ROUND {
+                let has_more = scrubber.step(store, &self.reporter.events, now);
+                if !has_more {
+                    break;
+                }
+            }
         }
         for disk in store.disks().iter() {
             store.renew_catalogue(disk, RANGES_CHANGED_MIN);

@@ -1,5 +1,8 @@
 //! Serves shard reads from a full copy by encoding on the fly. A chunk is erasure-coded by having servers fetch its
 //! shards.
+//!
+//! The chunk is cut into *rows* of one block per data shard. Block `n` of a data shard is its block of row `n`, and
+//! block `n` of a parity shard is computed from that whole row. Shard indexes begin at 1, with the data shards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +36,7 @@ impl EncodedShard {
         let from = request.offset.min(shard_length) / BLOCK_SIZE * BLOCK_SIZE;
         let to = (request.offset + request.length).next_multiple_of(BLOCK_SIZE).min(shard_length);
         let mut encoded = vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or(0)];
-        // The copy must exist even if the range is empty.
+        // An empty read returns the version, and fails for a missing copy even if the range is empty.
         let empty = ReadRequest { offset: 0, length: 0, ..*request };
         let version = copy.read(now, &empty, buffers)?.version;
         let reader = Reader { copy, now, request, buffers, length: self.length };
@@ -93,9 +96,9 @@ impl Reader<'_> {
             let request = ReadRequest { offset: at, length, verify: true, ..*self.request };
             let result = self.copy.read(self.now, &request, self.buffers)?;
             if let ReadBytes::Memory { buffer, from, length: found } = &result.bytes {
-                let found = &buffer[*from..from + found.min(&(length as usize))];
-                let to = (at - offset) as usize;
-                bytes[to..to + found.len()].copy_from_slice(found);
+                let piece = &buffer[*from..from + found.min(&(length as usize))];
+                let start = (at - offset) as usize;
+                bytes[start..start + piece.len()].copy_from_slice(piece);
             }
             at += length;
         }

@@ -1,5 +1,8 @@
 //! Stores the identity of the server and the ownership of its disks. Both are written once and checked at every start,
 //! so that two servers or clusters never share a disk.
+//!
+//! A disk's *mark* is its file `identity`, which has a line each for the format, the cluster, the server and the disk's
+//! id.
 
 pub(crate) mod clones;
 pub(crate) mod first_start;
@@ -99,6 +102,7 @@ pub(crate) fn check_adoptable(disk: &dyn Disk, data: &Path, root: &Path) -> Resu
     if owner::marked_id(disk, root, "cluster") != read_id(disk, &data.join(CLUSTER_ID_FILE))? {
         return Err(StartError::named(format!("{} {}", root.display(), ForeignOwner::Cluster.advice())));
     }
+    // The lock is released at once. Taking it shows that no process uses the disk.
     lock_disk(disk, root).map(drop)
 }
 
@@ -137,11 +141,11 @@ pub(crate) fn mark_disk(
     let path = root.join(IDENTITY_FILE);
     let mark_of =
         |server: ServerUuid| format!("mooseng chunks, format 1\ncluster {cluster}\nserver {server}\n");
-    let mine = format!("{}disk ", mark_of(server));
+    let before_disk_id = format!("{}disk ", mark_of(server));
     let write_mark = || {
         let mut number = [0; 16];
         entropy.fill(&mut number);
-        let mark = format!("{mine}{}\n", ClusterId::from_bytes(number));
+        let mark = format!("{before_disk_id}{}\n", ClusterId::from_bytes(number));
         disk.write_whole(&path, mark.as_bytes()).map_err(disk_error(root))
     };
     let shown = root.display();
@@ -157,8 +161,9 @@ pub(crate) fn mark_disk(
             if let Some(foreign) = ForeignOwner::of(disk, root, cluster, server) {
                 return Err(StartError::named(format!("disks: {shown} {}", foreign.advice())));
             }
-            let first = found.lines().find_map(|line| ServerUuid::parse(line.strip_prefix("server ")?));
-            match first.and_then(|first| found.strip_prefix(&mark_of(first))) {
+            // An adoption leaves the mark unchanged, so it may name another server than this one.
+            let first_owner = found.lines().find_map(|line| ServerUuid::parse(line.strip_prefix("server ")?));
+            match first_owner.and_then(|first_owner| found.strip_prefix(&mark_of(first_owner))) {
                 Some(rest) if rest.starts_with("disk ") => Ok(()),
                 // Release 113c388 wrote no disk id. Adding one completes the conversion.
                 Some("") => {
@@ -198,7 +203,7 @@ fn lock_disk(disk: &dyn Disk, root: &Path) -> Result<DirLock, StartError> {
     })
 }
 
-/// An I/O error takes only its disk out of service.
+/// Wraps an I/O error of a chunk disk as `StartError::Io`, which takes only that disk out of service.
 fn disk_error(root: &Path) -> impl FnOnce(io::Error) -> StartError {
     move |source| StartError::Io { action: root.display().to_string(), source }
 }

@@ -98,6 +98,7 @@ pub fn call(data: &Path, request: &Request) -> io::Result<Reply> {
     )?;
     send(&stream, request)?;
     let reply: Reply = receive(&stream)?;
+    // A connection that ends without a reply decodes as an empty message. A real reply always has the id.
     if reply.uuid.is_empty() { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(reply) }
 }
 

@@ -63,13 +63,14 @@ fn read_mapped<T>(
     let result =
         std::hint::black_box(read(unsafe { std::slice::from_raw_parts(mapping.start.cast(), length) }));
     compiler_fence(SeqCst);
-    // Past the end of a file, the rest of its last page reads as zeros without a fault.
+    // Past the end of a file, the rest of its last page reads as zeros without a fault, so the size is checked too.
     let size = u64::try_from(rustix::fs::fstat(file).ok()?.st_size).ok()?;
     (size >= offset + length as u64 && !HAS_FAULTED.with(|faulted| faulted.load(SeqCst))).then_some(result)
 }
 
 impl Mapping {
     fn of(file: BorrowedFd<'_>, offset: u64, length: usize) -> Option<Self> {
+        // A fault is survived only if the handler is installed, and the handler knows only one mapping per thread.
         if !*IS_GUARDED || LENGTH.with(|guarded_length| guarded_length.load(SeqCst)) > 0 {
             return None;
         }
@@ -112,6 +113,7 @@ extern "C" fn on_bus_error(signal: c_int, info: &libc::siginfo_t, _context: *mut
     let length = LENGTH.with(|guarded_length| guarded_length.load(SeqCst));
     // SAFETY: the kernel fills in the address for `SIGBUS` (`sigaction(2)`).
     let at = unsafe { info.si_addr() };
+    // An address below `start` wraps around to a large number, so this tests both ends of the mapping.
     if at.addr().wrapping_sub(start) < length {
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
         // SAFETY: this replaces exactly the pages of this thread's mapping, with readable ones.

@@ -22,17 +22,17 @@ pub use self::ticket::{Access, Extent, Owner, Ticket};
 
 /// The jobs of one class that may wait. Beyond it, the submitter blocks or is refused.
 const CLASS_WAITING_MAX: usize = 1024;
-/// A client with fewer waiting jobs is admitted although others have filled the queue,
+/// A client with fewer waiting jobs is admitted although others have filled the queue, up to `CLIENTS_WAITING_MAX`.
 const CLIENT_WAITING_MIN: usize = 4;
-/// unless the clients have this many in all.
+/// The most waiting jobs of all clients together.
 const CLIENTS_WAITING_MAX: usize = 8192;
 /// On a shared disk, one owner starts no further transfer while its running ones take this long together. The disk
 /// serves them in its own order, so they would delay everybody else. A hard disk needs longer for a single one.
 const RUNNING_TIME_MAX: Duration = Duration::from_millis(8);
 /// A job is charged at most this, so that one slow job does not exclude its owner for long.
 const CHARGE_MAX: Duration = Duration::from_millis(250);
-/// How far an owner or a class may fall behind. Jobs are charged when they end, so a lower limit than the cost of all
-/// running ones would cut the share of an owner that never pauses.
+/// The most unused disk time that an owner or a class keeps as credit against the others. Jobs are charged when they
+/// end, so a lower limit than the cost of all running ones would cut the share of an owner that never pauses.
 const CREDIT_MAX: Duration = Duration::from_secs(1);
 /// An owner's adjacent transfers start in a row until they have this many bytes. A hard disk then spends less than a
 /// quarter of its time on seeks.
@@ -71,14 +71,15 @@ struct OwnerQueue<J> {
     /// A moving average of the duration of its transfers.
     transfer_time: Duration,
     active_at: Duration,
-    /// The adjacent transfers that it has last started, as one.
+    /// Its current *run*: the range that its last adjacent transfers cover together.
     run: Option<Extent>,
 }
 
 impl<J> OwnerQueue<J> {
     /// Takes the ready job that continues a short run, or else the oldest.
     fn take_next(&mut self) -> Option<(Ticket, J)> {
-        let is_transfer_due = self.ready.front()?.0.access == Access::Transfer;
+        let (oldest, _) = self.ready.front()?;
+        let is_transfer_due = oldest.access == Access::Transfer;
         if let Some(run) = &mut self.run
             && is_transfer_due
             && run.end - run.start < RUN_BYTES
@@ -267,8 +268,8 @@ impl<J> Scheduler<J> {
     fn next_owner(&self, now: Duration) -> Option<Owner> {
         for class in self.class_order.iter() {
             let owner = match class {
-                // If every waiting client has enough jobs running, a class that is ahead of them still waits. It would
-                // otherwise take the disk's time that is theirs.
+                // It is the clients' turn. If each of them has enough jobs running, this returns `None` instead of
+                // trying the next class, which would take disk time that is theirs.
                 Class::Clients => {
                     return self.client_order.iter().find(|owner| self.may_start_client(now, *owner));
                 }
@@ -282,6 +283,7 @@ impl<J> Scheduler<J> {
         None
     }
 
+    /// Whether a client may start its next job. It is limited only while another client is active on the disk.
     fn may_start_client(&self, now: Duration, owner: Owner) -> bool {
         match owner {
             Owner::Client(session) if self.activity.has_other_than(now, session) => {
@@ -305,7 +307,8 @@ impl<J> Scheduler<J> {
         if class == Class::Maintenance {
             return background == 0 || (leaves_one && maintenance < self.threads / 2);
         }
-        // A batch of deletions can take longer than another server waits for a piece.
+        // A batch of deletions can take longer than another server waits for a piece. If only maintenance runs in the
+        // background, one transfer may therefore take even the last thread.
         leaves_one || background == maintenance
     }
 
@@ -344,7 +347,8 @@ impl<J> Scheduler<J> {
         }
     }
 
-    /// Bounds the table of owners. One that was forgotten between two jobs would lose its debt, and starve others.
+    /// Bounds the table of owners, by dropping those that have been idle for a while. An owner that was dropped between
+    /// two jobs would lose the time charged to it, and starve others.
     fn forget_idle_owners(&mut self, now: Duration) {
         if now < self.next_pruning {
             return;

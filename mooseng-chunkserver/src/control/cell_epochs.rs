@@ -76,7 +76,7 @@ impl CellEpochs {
             }
         }
         let wanted = highest.clone();
-        // Commands are not delayed by the write.
+        // `obeys` takes this lock for each command, and must not wait for the write below.
         drop(highest);
         if *stored != wanted {
             let lines: Vec<String> =
@@ -87,14 +87,17 @@ impl CellEpochs {
                     let path = self.path.display();
                     tracing::warn!(%path, %error, "failed to store the cells' epochs; retrying, but a restart before then loses them");
                 }
+                // A failed retry is not logged, because it would be at every heartbeat.
                 Err(_) => {}
             }
         }
         Some(stated)
     }
 
-    /// Whether a master with these epochs is obeyed for a cell's chunks. One that does not host the cell sends commands
-    /// only as the root cell's leader, after the cell was removed.
+    /// Whether a master with these epochs is obeyed for a cell's chunks. Every master is, unless the cell was
+    /// force-recovered. Then the master must have stated its epochs, and that of the cell must not be below the highest
+    /// seen. A master that states none for the cell does not host it, and is obeyed too: it sends commands for that
+    /// cell only as the root cell's leader, after the cell was removed.
     pub(crate) fn obeys(&self, stated: &StatedEpochs, cell: CellId) -> bool {
         self.highest().get(&cell).is_none_or(|highest| {
             stated.as_ref().is_some_and(|stated| stated.get(&cell).is_none_or(|epoch| epoch >= highest))

@@ -20,11 +20,15 @@ pub(crate) enum Command {
     /// The copies and their retention time in seconds.
     Quarantine(Vec<QuarantineTarget>, u64),
     Verify(Vec<ReplicaId>),
+    /// The shards whose encodings the leader wants.
     Describe(Vec<ReplicaId>),
-    /// The copy, and the number that identifies the question.
+    /// The copy whose length the leader wants, and a number (`opened`) that the answer repeats to identify the
+    /// question.
     Measure(ReplicaId, u64),
     Reconcile(ReconcileTarget),
+    /// The copy or shard to fetch from other servers.
     Copy(ReplicaId, Box<schema::CopyChunk>),
+    /// The write tokens to refuse, because their chunks may have become shared.
     Void(Voiding),
 }
 
@@ -206,7 +210,8 @@ pub(crate) fn reconcile(store: &Store, events: &CopyEvents, copy: &ReconcileTarg
     }
 }
 
-/// Reports the length of a copy that is an open tail.
+/// Reports the length of an open tail: the last chunk of a file, whose length only its copies record. The copy is
+/// sealed first, so that its writer cannot append after the measurement.
 pub(crate) fn measure(store: &Store, events: &CopyEvents, copy: ReplicaId, opened: u64) {
     match store.find(copy).map(|chunk| chunk.seal().and_then(|()| chunk.measure())) {
         Some(Ok((version, length, in_doubt))) => events.measured(pb::MeasuredTail {

@@ -70,6 +70,7 @@ impl Epoch {
                     let path = self.path.display();
                     tracing::warn!(%path, %error, "failed to store the masters' epoch; retrying, but a restart before then loses it");
                 }
+                // A failed retry is not logged, because it would be at every heartbeat.
                 Err(_) => {}
             }
         }

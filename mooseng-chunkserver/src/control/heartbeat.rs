@@ -1,5 +1,8 @@
 //! The heartbeat state machine: decides what to send to a master and interprets its replies, without sockets or clocks.
 //! Every master receives heartbeats; only the leader receives chunk reports.
+//!
+//! A *round* is a registration if one is needed, a heartbeat, the reports if the master leads, and then a wait. A
+//! *full* report lists all copies, in several pages; an *incremental* one has the changes since the last report.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -37,6 +40,7 @@ pub struct Reporter {
     pub(crate) address: String,
     /// The number that the masters gave this server; 0 for none yet.
     pub(crate) number: AtomicU32,
+    /// The latest known position in each cell's history, by which the masters detect that they were restored.
     pub(crate) marks: Marks,
     /// RPC metrics.
     pub(crate) rpc_metrics: Arc<RpcMetrics>,
@@ -89,7 +93,8 @@ pub struct HeartbeatState {
     in_flight: Option<PendingReport>,
     /// The fetch failures in the report in flight.
     failed_in_flight: Vec<(ReplicaId, FailedFetch)>,
-    /// These two belong to the last report, whose released type has no fields for them.
+    /// The comparisons and the holes of the last report. `pb::ChunkReportRequest`, the released type, has no fields for
+    /// them, so `extended_report` adds them.
     comparisons: Vec<schema::Comparison>,
     holes: Vec<schema::ConfirmedHoles>,
 }
@@ -109,10 +114,12 @@ enum Phase {
 impl HeartbeatState {
     /// Returns the next message.
     pub fn next(&mut self, reporter: &Reporter) -> MasterMessage {
+        // A round skips the registration if the master has accepted one, or while a full report has pages left.
         if self.phase == Phase::Register && (self.registered || self.full.is_some()) {
             self.phase = Phase::Beat;
         }
         let server = reporter.number.load(Ordering::Acquire);
+        // A heartbeat names the server by its number, so none is sent until a registration has returned one.
         if self.phase == Phase::Beat && server == 0 {
             self.phase = Phase::Idle { leader: false };
         }
@@ -250,7 +257,8 @@ impl HeartbeatState {
         self.reports = 0;
         self.registered &= !reply.register_again;
         reporter.store.set_packing(reply.packing);
-        // Marks exist from the same format version as bundles.
+        // Timeline marks and quarantine bundles came with the same format version, so a reply with marks allows
+        // bundles.
         reporter.store.set_bundling(!reply.marks.is_empty());
         reporter.marks.observe(&reply.marks);
         self.phase = if reply.leader { Phase::Report } else { Phase::Idle { leader: false } };
@@ -258,7 +266,8 @@ impl HeartbeatState {
             self.subscription = None;
             self.abandoned |= self.full.take().is_some();
         } else if self.full.is_none() && (reply.want_full_report || self.subscription.is_none()) {
-            // A leader asks until it has the last page. If it still asks then, it has begun to lead another cell.
+            // A leader sets `want_full_report` until it has the last page, so the flag is ignored during a full report.
+            // If it is still set afterwards, that master has begun to lead another cell, and needs a new report.
             self.begin_full_report(reporter);
         }
     }
@@ -287,8 +296,9 @@ impl HeartbeatState {
         }
     }
 
-    /// Has a heartbeat follow a series of reports or pages, or this one if a heartbeat `is_due`. A server with many
-    /// copies or constant changes would otherwise be taken for down.
+    /// Counts a report or page that was sent. After `REPORTS_PER_BEAT` of them, or at once if a heartbeat `is_due`,
+    /// makes a heartbeat the next message. A server with many copies or constant changes would otherwise be taken for
+    /// down.
     pub(crate) fn yield_to_heartbeat(&mut self, is_due: bool) {
         self.reports += 1;
         if self.reports >= REPORTS_PER_BEAT || is_due {

@@ -12,6 +12,7 @@ const BRIEF: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Reconnect {
     brief_connections: u32,
+    /// How many times the next pause is doubled, starting from `PAUSE_MIN`.
     doublings: u32,
 }
 

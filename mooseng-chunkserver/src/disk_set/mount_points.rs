@@ -19,7 +19,7 @@ pub(super) struct MountPoints {
 }
 
 impl MountPoints {
-    /// Loads the entries of `roots`. The disks that are mounted restore those of a lost file.
+    /// Loads the entries of `roots`. An unreadable file counts as empty, because each mounted disk is recorded again.
     pub(super) fn load(disk: &dyn Disk, data: &Path, roots: &[PathBuf]) -> Self {
         let path = data.join(FILE);
         let bytes = disk.read_whole(&path).unwrap_or_default();
@@ -37,10 +37,12 @@ impl MountPoints {
         !self.known.is_empty() && self.known.values().all(|point| point.parent().is_some())
     }
 
-    /// Records where the disk at `root` is mounted. A full system disk must not keep it out of service.
+    /// Records where the disk at `root` is mounted. A failed write is only logged, so that a full system disk does not
+    /// keep this disk out of service.
     pub(super) fn record(&mut self, disk: &dyn Disk, root: &Path) {
         let point = Mounts::read().point_of(root);
-        if self.known.insert(root.to_owned(), point.clone()) == Some(point) {
+        let previous = self.known.insert(root.to_owned(), point.clone());
+        if previous == Some(point) {
             return;
         }
         let paths = self.known.iter().flat_map(|(root, point)| [root, point]);

@@ -31,7 +31,7 @@ fn convert(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let file = disk.open(path, OpenMode::Write)?;
     let mut sector = [0; HEADER_SIZE];
     file.read_at(&mut sector, 0)?;
-    // The store moves a copy with a damaged header aside.
+    // A damaged header is skipped, because the store moves such a copy aside.
     let Ok(old) = Header::decode(&sector) else { return Ok(()) };
     let mut table = vec![0; 4 * u64::from(old.length).min(CHUNK_SIZE).div_ceil(BLOCK_SIZE) as usize];
     file.read_at(&mut table, TABLE_OFFSET)?;

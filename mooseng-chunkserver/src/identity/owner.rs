@@ -1,4 +1,4 @@
-//! Reads from a disk's mark whom it belongs to, and gives a disk to another server of its cluster.
+//! Reads the owner from a disk's mark (its file `identity`), and gives a disk to another server of its cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -45,8 +45,8 @@ impl ForeignOwner {
     }
 }
 
-/// Returns the id that a disk's mark gives under `key`; `None` if the disk is unmarked or unreadable. An adopter takes
-/// the place of the first server.
+/// Returns the id that a disk's mark gives under `key`: `cluster`, `server` or `disk`. Returns `None` if the disk is
+/// unmarked or unreadable. For an adopted disk, `server` is the adopter.
 pub(crate) fn marked_id(disk: &dyn Disk, root: &Path, key: &str) -> Option<ClusterId> {
     let id_in = |file: &str| {
         let text = disk.read_whole(&root.join(file)).ok()?;
@@ -63,7 +63,7 @@ pub(super) fn adopt(disk: &dyn Disk, root: &Path, server: ServerUuid) -> Result<
         .map_err(disk_error(root))
 }
 
-/// Returns the one server that the marked ones among these disks belong to, with the first of them.
+/// Returns the first marked disk and its server; `None` if no disk is marked. Fails if two belong to different servers.
 pub(crate) fn common_server<'a>(
     disk: &dyn Disk,
     roots: &'a [PathBuf],

@@ -13,9 +13,11 @@ fn stored_id(disk: &dyn Disk, data: &Path) -> Option<ServerUuid> {
     read_id(disk, &data.join(SERVER_UUID_FILE)).ok()?
 }
 
-/// Returns the id that a server without one would take from its disks. The start reports disks that disagree.
+/// Returns the id that a server without one would take from its disks. Disks of different servers give `None` here,
+/// because the start of the server reports that error.
 fn inherited_id(disk: &dyn Disk, config: &Config) -> Option<ServerUuid> {
-    Some(common_server(disk, &config.disks).ok()??.1)
+    let (_, server) = common_server(disk, &config.disks).ok()??;
+    Some(server)
 }
 
 /// Fails if a new server would take the identity of another server of its host from its disks.
@@ -63,7 +65,7 @@ pub(crate) fn hand_to(
         return Ok(());
     }
     let _lock = lock_disk(disk, root)?;
-    // A server without an id takes that of its disks.
+    // A server that has no id yet takes it from its disks at its first start, so a random one serves.
     let server = stored_id(disk, data).unwrap_or_else(|| {
         let mut bytes = [0; 16];
         entropy.fill(&mut bytes);

@@ -28,9 +28,11 @@ pub(crate) struct FetchQueue<O> {
 struct Lane {
     /// Writers wait for these.
     awaited: VecDeque<ReplicaId>,
+    /// The other queued commands, oldest first.
     waiting: VecDeque<ReplicaId>,
+    /// The running fetches, or the batches in a queue of batches.
     running: usize,
-    /// A batch has its place, and has not taken its commands yet.
+    /// `claim_batch` has counted a batch in `running`, and `take_batch` has yet to give it its commands.
     is_claimed: bool,
 }
 
@@ -70,6 +72,7 @@ impl<O> FetchQueue<O> {
         }
         if let Some(old) = self.waiting.get_mut(&replica) {
             *old = command;
+            // A writer has begun to wait for a copy that is queued already, so its command moves ahead.
             if awaited && let Some(lane) = self.lanes.iter_mut().find(|lane| lane.waiting.contains(&replica))
             {
                 lane.waiting.retain(|other| *other != replica);
@@ -121,7 +124,8 @@ impl<O> FetchQueue<O> {
         Some((disk, lane.waiting.len()))
     }
 
-    /// Starts a claimed lane's first command, and the later ones that `joins` accepts after the commands so far.
+    /// Takes the commands of a claimed batch, and marks them as running: the lane's first command, and each later one
+    /// for which `joins(batch so far, command)` is true.
     pub(crate) fn take_batch(
         &mut self,
         disk: usize,

@@ -24,7 +24,7 @@ struct State {
     queue: ActionQueue,
     /// Whether the leader has received the current batch.
     is_delivered: bool,
-    /// Whether the leader is known to record actions.
+    /// Whether the leader is known to record actions, which it is if its reply states a security policy.
     is_wanted: bool,
 }
 
@@ -45,7 +45,7 @@ impl AuditLog {
         }
     }
 
-    /// Waits briefly until the leader has received all actions.
+    /// Waits briefly until the leader has received all actions. Returns at once if it is not known to record them.
     pub(crate) fn await_delivery(&self) {
         let is_pending = |state: &mut State| {
             state.is_wanted && !state.queue.is_empty() && (state.queue.unsent() > 0 || !state.is_delivered)
@@ -56,6 +56,7 @@ impl AuditLog {
     /// Returns the batch for the next heartbeat.
     pub(crate) fn batch(&self) -> Option<pb::AdminActions> {
         let State { queue, is_delivered, .. } = &mut *self.state.lock();
+        // The closure runs only when a new batch begins, and returns its id.
         queue.batch(|| {
             *is_delivered = false;
             SystemEntropy.next_u64()
@@ -65,9 +66,11 @@ impl AuditLog {
     /// Handles the reply to a heartbeat that carried the batch `sent`.
     pub(crate) fn replied(&self, sent: Option<u64>, reply: &pb::HeartbeatReply) {
         let mut state = self.state.lock();
+        // This is the leader of the root cell.
         if reply.leader && !reply.follows_root {
             state.is_wanted = reply.policy.is_some();
             state.is_delivered |= sent.is_some();
+            // A leader that records no actions never confirms a batch, so the batch is dropped instead of repeated.
             if let Some(id) = sent
                 && !state.is_wanted
             {

@@ -124,6 +124,8 @@ fn is_local(socket: &Socket) -> bool {
 fn restart(service: &Service, from: &Principal, frame: &Frame) -> Result<pb::RestartReply, CallError> {
     let request: pb::RestartRequest = admin::decode(&frame.body)?;
     let embedded = || CallError::Rejected { message: "this chunkserver is part of another program".into() };
+    // No process has the instance 0, so this call only reads the status. The event must reach the leader before the
+    // real request below ends the process.
     if mooseng_env::restart::request(0).is_some_and(|status| status.instance == request.instance) {
         service.audit.record(Some(audit::action(&service.greeting.name, from, "a restart was requested")));
         service.audit.await_delivery();
@@ -176,7 +178,8 @@ impl Connection {
             let _span = self.trace.begin(frame.header).entered();
             let in_flight = self.outbox.begin_request(frame.header);
             if self.outbox.is_retired() {
-                // The client repeats the request on a new connection. A write that ran here too could overtake a later one.
+                // The server has chosen this connection for closing while it was idle. The client repeats the request
+                // on a new one, and a write that ran here too could overtake a later one.
                 self.outbox.refuse(in_flight, &fault(ChunkCause::Busy, "the idle connection was closed"));
                 return Ok(());
             }
@@ -205,7 +208,8 @@ impl Connection {
             rejections.forbidden(&self.principal.name, &error);
             return Err(error);
         }
-        // Every chunkserver can derive the key with which a restore connects.
+        // A server without shared keys accepts a peer without a certificate only by the key of a restore. Every
+        // chunkserver can derive that key, so it allows nothing but listing and reading backups.
         let is_restore =
             self.service.credentials.keys.is_none() && self.principal.credential.certificate.is_none();
         if is_restore && !matches!(kind, pb::ListBackupsRequest::KIND | pb::ReadBackupRequest::KIND) {

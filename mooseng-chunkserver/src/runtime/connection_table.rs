@@ -35,10 +35,11 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The idle timeout while the table is full. A new connection needs this time to send its first request.
 const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_millis(100);
-/// A full table closes up to this fraction of its connections at once, so that one scan admits many new ones.
+/// A full table closes up to one in this many of its connections at once, so that one scan admits many new ones. A
+/// principal at its own limit loses up to this many.
 const EVICTED_AT_ONCE: usize = 16;
 
-/// Clients are refused while no more than this fraction of the table is free.
+/// One in this many places of the table is reserved for servers and administrators.
 const RESERVED: usize = 6;
 
 /// The connections of a server, and their threads.
@@ -78,6 +79,7 @@ impl OpenConnections {
         let mut idle: Vec<_> = idle.filter(|(since, _)| now.saturating_sub(*since) >= timeout).collect();
         idle.sort_unstable();
         for (_, id) in idle.into_iter().take(count) {
+            // `retire` marks the connection as closing, unless a request has arrived since the scan.
             if self.clients.get(&id).is_some_and(|outbox| outbox.retire()) {
                 self.shut_down(id);
                 self.remove(id);
@@ -99,6 +101,7 @@ impl OpenConnections {
         self.unauthenticated.push_back((id, source));
         let is_full = self.unauthenticated.len() > unauthenticated_max;
         let oldest = if is_full { self.unauthenticated.front().map(|(id, _)| *id) } else { None };
+        // `begin` counts the handshake, and returns the oldest one of its source if that source has too many.
         let Some(evicted) = self.limiter.begin(source, id).or(oldest) else { return false };
         self.end_handshake(evicted);
         self.shut_down(evicted);
@@ -112,7 +115,8 @@ impl OpenConnections {
         }
     }
 
-    /// Makes room for a client's connection among the `max` authenticated ones that leave the reserve free.
+    /// Makes room for a client's connection among the `max` authenticated ones that leave the reserve free. Returns
+    /// whether there is room.
     fn make_room_for_client(&mut self, max: usize, now: Duration) -> bool {
         if self.principals.len() >= max {
             self.close_idle(now, IDLE_TIMEOUT_WHEN_FULL, max.div_ceil(EVICTED_AT_ONCE), None);
@@ -120,7 +124,8 @@ impl OpenConnections {
         self.principals.len() < max
     }
 
-    /// Counts a connection towards its principal's limit, at which it replaces that principal's idle ones.
+    /// Counts a connection towards its principal's limit. If that is reached, it closes idle connections of the same
+    /// principal, and tries once more.
     fn admit(&mut self, id: u64, principal: &Principal, limit: u32, now: Duration) -> Result<(), CallError> {
         self.end_handshake(id);
         if self.limiter.admit(principal, limit).is_err() {
@@ -141,7 +146,8 @@ impl OpenConnections {
     }
 }
 
-/// Whether two connections count towards the same limit.
+/// Whether two connections count towards the same limit: they have the same node id, or they have none and share their
+/// role and address.
 fn is_same(one: &Principal, other: &Principal) -> bool {
     one.node_id() == other.node_id()
         && (one.node_id().is_some()
@@ -206,6 +212,7 @@ impl Connections {
 
     fn admit(&self, service: &Service, id: u64, principal: &Principal) -> Result<(), CallError> {
         let policy = service.credentials.endpoint.node().policy();
+        // With 0, only the limiter's own bound applies: half of the table.
         let limit = policy.map_or(0, |policy| policy.message().principal_connections_max);
         let admitted = self.admit_at(id, principal, limit, service.clock.monotonic());
         admitted.map_err(|error| {

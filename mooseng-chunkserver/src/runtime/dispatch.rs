@@ -20,7 +20,7 @@ use crate::store::Store;
 
 /// Copies that one disk job quarantines singly: enough to be fast, few enough to let other jobs interleave.
 const QUARANTINE_BATCH: usize = 64;
-/// The same for copies that share their syncs or need none.
+/// Copies per disk job if they share their syncs or need none.
 const SHARED_BATCH: usize = 1024;
 
 /// The command dispatcher.
@@ -36,12 +36,13 @@ impl Dispatcher {
         Self { service, fetcher }
     }
 
-    /// Records that the leader of some cell has replied.
+    /// Records that the leader of some cell has replied to a heartbeat, and does the periodic work of the fetcher.
     pub(crate) fn leader_replied(&self) {
         let now_us = self.service.clock.monotonic().as_micros() as u64;
         self.service.counters.leader_replied_us.store(now_us, Ordering::Relaxed);
         self.fetcher.close_idle();
-        // Fetches that wait for a hung disk have left the link to others.
+        // A fetch that waits for its disk does not count against the network link, so others may start even if none has
+        // ended.
         self.fetcher.start_queued();
     }
 

@@ -1,8 +1,9 @@
 //! Queues and starts fetches. Each runs as a [`transfer`] on a thread of its own, and takes turns at its disk, so that a slow
 //! source or a hung disk holds up no other.
 //!
-//! Imports for a replication round have their own queues and limits. [Small](small) copies of either kind are fetched in
-//! batches.
+//! A *fetch* gets a copy or shard from other servers on the leader's command. It serves repair, or is an *import*: a
+//! copy that a replication round needs. Imports have their own queues and limits. [Small](small) copies of either kind
+//! are fetched in batches. *The link* is this server's network link, whose capacity `repair/link.rs` estimates.
 
 mod progress;
 mod small;
@@ -63,7 +64,7 @@ impl Kind {
         }
     }
 
-    /// Returns the lane for a fetch to this disk.
+    /// Returns the lane of its queue in which a fetch to this disk waits. Repairs have one per disk; imports share one.
     fn lane(self, disk: usize) -> usize {
         if matches!(self, Self::Repair | Self::SmallRepair) { disk } else { 0 }
     }
@@ -90,6 +91,7 @@ pub(crate) struct Fetcher {
 
 #[derive(Debug)]
 struct State {
+    /// The single fetches for repair.
     queue: FetchQueue<schema::CopyChunk>,
     imports: FetchQueue<schema::CopyChunk>,
     small_repairs: FetchQueue<schema::CopyChunk>,
@@ -246,7 +248,7 @@ impl Fetcher {
         running.saturating_sub(self.at_disk.load(Ordering::Relaxed))
     }
 
-    /// Tells the link how long a piece took to arrive, and starts another fetch if the link has gained room.
+    /// Records how long a piece took to arrive, and starts another fetch if the link has gained room.
     fn record_arrival(self: &Arc<Self>, bytes: usize, time: Duration) {
         let mut state = self.lock();
         let before = state.link.fetches_max();

@@ -95,8 +95,9 @@ impl IoPool {
         Ok(pool)
     }
 
-    /// Returns the buffers for a payload of `length` bytes that goes on to `downstream` servers. It keeps its buffer until
-    /// it is forwarded, so with one budget two servers could each wait for the other's.
+    /// Returns the buffers for a payload of `length` bytes that goes on to `downstream` servers. A payload keeps its
+    /// buffer until it is forwarded. If all positions in a chain shared one budget, two servers that forward to each
+    /// other could each wait for the other to free a buffer.
     pub(crate) fn write_buffers(&self, downstream: usize, length: usize) -> &Arc<BufferPool> {
         let buffers = &self.write_buffers[downstream.min(CHAIN_MAX)];
         if length > SMALL_BYTES_MAX { &buffers.bulk } else { &buffers.small }
@@ -132,6 +133,7 @@ impl IoPool {
     /// Waits for a turn, and runs `step` on the calling thread in the place of one of the pool's. `step` must not wait for
     /// another job of the pool.
     pub(crate) fn run_in_turn<T>(&self, ticket: Ticket, step: impl FnOnce() -> T) -> Result<T, QueueError> {
+        // The job only occupies its thread: it signals that the turn has come, and blocks until `step` has ended.
         let (grant, granted) = sync_channel::<()>(1);
         let (release, released) = sync_channel::<()>(0);
         self.submit(ticket, move || {

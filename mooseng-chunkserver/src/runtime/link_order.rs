@@ -1,4 +1,5 @@
-//! Keeps the changes of a chain link in order across its connections.
+//! Keeps the changes of a chain link in order across its connections. A *link* leads from one server of a write chain
+//! to the next, and outlasts its connections.
 //!
 //! A server forwards the requests of clients before format version 22 over one connection at a time. What it sent on an
 //! earlier one can still arrive, over another network or from a closed socket, and would undo later writes. Its `Hello`

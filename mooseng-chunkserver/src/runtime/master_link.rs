@@ -53,7 +53,7 @@ pub(crate) struct LinkContext {
     pub(crate) cell_epochs: Arc<CellEpochs>,
     /// The data directory.
     pub(crate) data: PathBuf,
-    /// Tells this process from a clone of it. It is not 0.
+    /// A random number, never 0, by which the leader distinguishes this process from a clone with the same identity.
     pub(crate) instance: u64,
     /// Why the server has stopped by itself.
     pub(crate) refusal: Arc<Mutex<Option<StartError>>>,
@@ -85,7 +85,7 @@ pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
     let threads = Threads::default();
     let mut running = BTreeSet::new();
     let mut agent = None;
-    // This thread stores the marks, so that a slow disk delays no heartbeat.
+    // This thread stores the timeline marks (`control/marks.rs`), so that a slow disk delays no heartbeat.
     let mut mark_file = MarkFile::load(Arc::new(FsDisk), &context.data, &context.reporter.marks);
     while !context.reporter.events.stopping() {
         if agent.is_none() {
@@ -113,6 +113,7 @@ pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
         mark_file.update(&context.reporter.marks, context.dispatcher.service().clock.monotonic());
     }
     threads.join();
+    // `Duration::MAX` makes the write due, however recent the last one was.
     mark_file.update(&context.reporter.marks, Duration::MAX);
 }
 
@@ -120,6 +121,7 @@ pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
 fn run(context: &Arc<LinkContext>, master: &str) {
     let mut reconnect = Reconnect::default();
     let clock = &context.dispatcher.service().clock;
+    // Whether the last logged failure was a denied credential; `None` if none was logged since the last connection.
     let mut logged = None;
     while !context.reporter.events.stopping() && context.wanted().contains(master) {
         let stated = Arc::default();
@@ -135,6 +137,8 @@ fn run(context: &Arc<LinkContext>, master: &str) {
             }
             Err(error) => {
                 let node = context.dispatcher.service().credentials.endpoint.node();
+                // A master that was restored from a backup may lack the current security policy. If it wants the one
+                // that this server offers, another attempt is worthwhile soon.
                 if FrameStream::offer_policy(master, node, &error, CONNECT_TIMEOUT) {
                     reconnect = Reconnect::default();
                 }
@@ -148,8 +152,10 @@ fn run(context: &Arc<LinkContext>, master: &str) {
         if is_denied && let Err(error) = endpoint.node().reload() {
             tracing::debug!(%error, "failed to read certificate_file again");
         }
-        // A revocation first closes the link, which must not hide the refusal that follows.
-        if logged.replace(is_denied) != Some(is_denied) {
+        // Repeated failures are logged once. A revocation first closes the link and then denies the credential, so a
+        // change between a denial and any other failure is logged too.
+        if logged != Some(is_denied) {
+            logged = Some(is_denied);
             if foreign {
                 tracing::error!(master, %error, "master refuses this server: correct masters, cluster_id or key_file");
             } else if is_denied {
@@ -186,7 +192,8 @@ fn connect(
     }
     context.epoch.observe(reply.epoch)?;
     context.dispatcher.service().chain.note_master();
-    // A follower may be behind, so only the leader's heartbeat replies can end the regions.
+    // A follower may be behind, so a reply without regions does not show that the cluster has none. Only the leader's
+    // heartbeat replies clear them.
     if reply.regions.is_some() {
         context.dispatcher.learn_regions(reply.regions.as_ref());
     }
@@ -297,7 +304,9 @@ fn exchange(
 fn learn_from_reply(context: &LinkContext, reply: &pb::HeartbeatReply) {
     if reply.leader {
         context.dispatcher.leader_replied();
-        if context.discovered.lock().learn(reply) {
+        // The leader of another cell may lag behind the root cell, and then has old settings too.
+        let is_current = context.discovered.lock().learn(reply);
+        if is_current {
             context.dispatcher.apply_settings(reply);
         }
     } else {

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between checks whether a probe is due.
 const ROUND: Duration = Duration::from_millis(250);
 
-/// The peers to probe, each with its typical time in milliseconds.
+/// The peers to probe, each with its typical time in milliseconds. That is 0 until it has been measured.
 #[derive(Debug)]
 pub(crate) struct PeerProbes {
     pub(crate) caller: Caller,

@@ -52,7 +52,7 @@ impl PendingReply {
         self.finish(|completion| completion.finish_downstream(result));
     }
 
-    /// Tells the sender that the request is progressing. The lock keeps the report from following the reply.
+    /// Reports to the sender that the request is progressing. The lock keeps the report from following the reply.
     pub(super) fn report_progress(&self) {
         let state = self.state.lock();
         if state.reply.is_some() {

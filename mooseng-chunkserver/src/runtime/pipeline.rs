@@ -77,6 +77,7 @@ impl Pipeline {
         request: &pb::ReadChunkRequest,
         following: impl IntoIterator<Item = pb::ReadChunkRequest>,
     ) -> Result<(), CallError> {
+        // The slots stay as far as they match the wanted requests. From the first difference on, they are replaced.
         for (at, request) in std::iter::once(request.clone()).chain(following).enumerate() {
             if self.slots.get(at).is_none_or(|slot| slot.request != request) {
                 // Replies to the abandoned requests are skipped when they arrive.
@@ -119,7 +120,8 @@ impl Pipeline {
                 self.stream.reader().read_payload(&mut bytes)?;
                 return Ok(Piece { reply, bytes, receive_time: Some(begun.elapsed()) });
             }
-            // Not from the pool: waiting for a buffer while holding others could block the disk's writes for good.
+            // A later piece has arrived early. Its memory is not from the pool: waiting for a buffer while holding
+            // others could block the disk's writes for good.
             if let Some(slot) = self.slots.iter_mut().find(|slot| slot.id == frame.header.request) {
                 let mut payload = vec![0; frame.payload_length];
                 self.stream.reader().read_payload(&mut payload)?;

@@ -112,6 +112,7 @@ fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
     std::thread::scope(|scope| {
         let mut ends = Vec::new();
         for server in &host.servers {
+            // A server that stops by itself closes the signals, which ends the wait below and so stops the others.
             let handle = signals.handle();
             ends.push(scope.spawn(move || server.wait().inspect_err(|_| handle.close())));
         }

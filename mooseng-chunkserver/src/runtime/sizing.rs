@@ -19,7 +19,7 @@ const FLASH_THREADS_MAX: usize = 32;
 /// The threads that all flash disks share, for each core and in all.
 const THREADS_PER_CORE: usize = 16;
 const THREADS_MAX: usize = 1024;
-/// Reads get this fraction of the memory, and writes as much.
+/// The memory is divided by this to get the budget of reads, and writes get as much.
 const BUFFER_SHARE: usize = 8;
 /// Each position in a chain has its own write buffers. The share allows for this many copies.
 const CHAIN_POSITIONS: usize = 3;
@@ -63,9 +63,9 @@ impl Machine {
     }
 
     fn disk(self, medium: Medium, disks: usize) -> DiskSizes {
-        // A single disk leaves room for those that are added while the server runs.
+        // A single disk gets only half, which leaves room for disks that are added while the server runs.
         let share_bytes = self.memory_bytes / BUFFER_SHARE / disks.max(2);
-        // One stalled receiver holds up to 18 MiB.
+        // One stalled receiver holds up to 18 MiB, so the minimum leaves some for the others.
         let read_bytes = share_bytes.clamp(32 * MIB, 256 * MIB);
         let write_bytes = (share_bytes / CHAIN_POSITIONS).max(8 * MIB);
         match medium {

@@ -96,6 +96,7 @@ impl Wait {
         let now = source.clock.monotonic();
         let waited = now.saturating_sub(self.begun);
         tracing::debug!(parent: &span, waited_for = %awaited, ?waited, "wait ended");
+        // Warnings are rate-limited. If this one may be logged, `admit` returns how many were suppressed before it.
         let due = if waited >= SLOW { source.limit.lock().admit(now) } else { None };
         if let Some(suppressed) = due {
             // The span is usually disabled, so the warning repeats its fields.

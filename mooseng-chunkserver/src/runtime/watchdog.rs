@@ -8,7 +8,8 @@ use std::time::Duration;
 const PATIENCE: u32 = 6;
 /// A round counts only if a job has been at the disk for this long. Otherwise the changes merely wait for their turn.
 const LONG_JOB: Duration = Duration::from_millis(500);
-/// Each recovery doubles the patience up to this, so that a very slow disk still completes requests.
+/// A stalled disk *recovers* when it completes a change. Each recovery doubles the patience up to this, so that a very
+/// slow disk still completes requests.
 const PATIENCE_MAX: u32 = 64;
 /// Rounds after a recovery until the patience is normal again.
 const PROBATION: u32 = 600;
@@ -19,6 +20,7 @@ pub(super) struct Watchdog<W> {
     next: u64,
     stuck_rounds: u32,
     patience: u32,
+    /// The rounds left until `patience` returns to `PATIENCE`.
     probation: u32,
 }
 
@@ -42,7 +44,7 @@ impl<W> Watchdog<W> {
         self.next
     }
 
-    /// Records a completed change. Returns its caller, unless that has been turned away.
+    /// Records a completed change. Returns its caller, unless `round` has already returned that to be failed.
     pub(super) fn end(&mut self, number: u64) -> Option<W> {
         if self.is_stalled() {
             self.patience = PATIENCE_MAX.min(2 * self.patience);
@@ -56,7 +58,8 @@ impl<W> Watchdog<W> {
         self.stuck_rounds >= self.patience
     }
 
-    /// Counts a round, given the age of the disk's oldest running job. Returns the callers to turn away.
+    /// Counts a round, given the age of the disk's oldest running job. If the disk is stalled, returns all waiting
+    /// callers, whose requests must fail.
     pub(super) fn round(&mut self, oldest_job: Duration) -> Vec<W> {
         self.probation = self.probation.saturating_sub(1);
         if self.probation == 0 {

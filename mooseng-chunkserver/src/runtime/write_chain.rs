@@ -53,8 +53,8 @@ const LINKS_MAX: usize = 512;
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// How long a server has to answer the hello of a new connection.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The queueing delay that is assumed of all links while one is slow, and for how long. This server's own link may be the
-/// full one, on which probes are late or lost.
+/// Once any link is found slow, all links get this much extra time for a round trip, and keep it for as long. The
+/// bottleneck may be this server's own network link, on which the probes of all servers are late or lost.
 const SLOW_DELAY: Duration = Duration::from_secs(1);
 
 /// The connections to downstream servers.
@@ -86,7 +86,8 @@ impl Routing {
     /// Returns the routing for the requests of the sender of this hello.
     pub(crate) fn of(hello: &pb::Hello) -> Self {
         let raises_version = if hello.role() == pb::Role::Chunkserver {
-            // The previous server numbers only the connections over which it spreads requests.
+            // In a chunkserver's hello, `epoch` carries the connection's number if the sender spreads requests, and 0
+            // if it does not (`Dialer::connect`).
             hello.epoch != 0
         } else {
             hello.level_highest >= u32::from(FormatVersion::SITES.raw())
@@ -104,7 +105,7 @@ struct LinkKey {
     downstream: usize,
 }
 
-/// Tells the sender of a request that it is progressing. It must not block.
+/// Reports to the sender of a request that it is progressing. It must not block.
 pub(crate) type Reporter = Arc<dyn Fn() + Send + Sync>;
 
 impl WriteChain {
@@ -194,7 +195,8 @@ impl WriteChain {
     /// Returns the error for a next server whose name has no known address.
     fn unresolved(&self, next: &pb::ServerAddress) -> CallError {
         let error = fault(ChunkCause::Unreachable, format!("the lookup of {} has failed", next.address));
-        // A server that has found no master either lacks name servers. It must leave the chain, not the healthy next one.
+        // If this server has not reached a master either, its own name lookup is at fault. The error then names no
+        // server, so that the client drops this one from the chain, and not the healthy next one.
         if self.has_found_master.load(Ordering::Relaxed) {
             blame(ServerId::from_raw(next.server), error)
         } else {
@@ -215,7 +217,8 @@ impl WriteChain {
         drop(links);
         drop(expired);
         for link in remaining {
-            if link.check(now_ms, rtt) {
+            let is_slow = link.check(now_ms, rtt);
+            if is_slow {
                 self.slow_until_ms.store(now_ms + to_ms(SLOW_DELAY), Ordering::Release);
             }
             let Some(task) = link.begin_task(now_ms, rtt, has_regions) else { continue };

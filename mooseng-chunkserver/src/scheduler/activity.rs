@@ -1,4 +1,4 @@
-//! Tells whether clients have used a disk recently, and so may be about to wait for it again.
+//! Tracks whether clients have used a disk recently, and so may be about to wait for it again.
 
 use std::time::Duration;
 

@@ -8,8 +8,9 @@ use super::{Extent, Ticket};
 /// The ordered jobs of one copy that have not ended.
 #[derive(Debug)]
 pub(super) struct CopyQueue<J> {
-    /// The extents of the jobs that are ready or running.
+    /// The extents of the *released* jobs, which are ready or running. A job without an extent runs alone.
     released: Vec<Option<Extent>>,
+    /// The jobs that wait for their release, oldest first.
     behind: VecDeque<(Ticket, J)>,
 }
 
@@ -28,7 +29,8 @@ impl<J> CopyQueue<J> {
 
     /// Returns the first job if it may run now, as one of at most `released_max`.
     pub(super) fn release(&mut self, released_max: usize) -> Option<(Ticket, J)> {
-        let extent = self.behind.front()?.0.extent;
+        let (first, _) = self.behind.front()?;
+        let extent = first.extent;
         let commutes = |other: &Option<Extent>| match (extent, other) {
             (Some(extent), Some(other)) => extent.commutes_with(*other),
             _ => false,

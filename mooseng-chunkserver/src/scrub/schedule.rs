@@ -77,7 +77,8 @@ pub(crate) struct ScrubSchedule {
     ahead: Duration,
     /// The last checkpoint with its time; `None` if the next is due at once.
     saved: Option<(Duration, Progress)>,
-    /// The read rate of a pass that an administrator has started; 0 for unlimited.
+    /// The read rate of a pass that an administrator has started, with 0 for unlimited. `None` spreads the pass over
+    /// the period.
     bytes_per_s: Option<u64>,
 }
 
@@ -205,6 +206,7 @@ impl ScrubSchedule {
 
     /// Records that a piece of a copy was read.
     pub(crate) fn piece_read(&mut self, now: Now, bytes: u64) {
+        // A rate of 0 means unlimited: the division fails, and there is no pause.
         if let Some(nanos) =
             self.bytes_per_s.and_then(|rate| bytes.saturating_mul(1_000_000_000).checked_div(rate))
         {
@@ -225,7 +227,8 @@ impl ScrubSchedule {
         let evenly = divided(period, done + remaining);
         let time_left = period.saturating_sub(Duration::from_secs(now.unix_s.saturating_sub(started_unix_s)));
         let shortest = evenly / SPEEDUP_MAX;
-        // The share also has an upper bound, in case the clock was wrong.
+        // This copy gets an equal share of the time left, but at most twice the even pace, in case the clock was wrong.
+        // It pauses only for `shortest`, and saves the remainder for the next rest.
         let share = divided(time_left.saturating_sub(self.ahead), remaining).clamp(shortest, evenly * 2);
         self.ahead += share.saturating_sub(shortest);
         let is_rest_due = self.ahead >= self.period.unwrap_or_default() / RESTS_MAX;
@@ -236,8 +239,8 @@ impl ScrubSchedule {
     pub(crate) fn save_due(&mut self, now: Duration, stopping: bool) -> Option<Progress> {
         let due = self.saved.is_none_or(|(at, saved)| saved != self.progress && now >= at + SAVE_EVERY);
         // No file is needed before the first pass or pause.
-        let worth = self.progress.started_unix_s != 0 || self.progress.paused;
-        if !worth || !(due || stopping) {
+        let needs_file = self.progress.started_unix_s != 0 || self.progress.paused;
+        if !needs_file || !(due || stopping) {
             return None;
         }
         self.saved = Some((now, self.progress));

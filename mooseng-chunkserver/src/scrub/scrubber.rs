@@ -53,6 +53,7 @@ impl Scrubbers {
 /// Reads the scrub checkpoint.
 fn load_checkpoint(disk: &ChunkDisk) -> Progress {
     let bytes = if disk.failed() { None } else { disk.read_small_file(CHECKPOINT_FILE) };
+    // A disk without a checkpoint begins with no progress. `None` remains only for a damaged one.
     let progress = bytes.map_or(Some(Progress::default()), |bytes| checkpoint::decode(&bytes));
     if progress.is_none() {
         tracing::warn!(disk = %disk.root().display(), "the scrub checkpoint is damaged; starting a new pass");
@@ -73,8 +74,10 @@ pub(crate) struct Scrubber {
 struct State {
     /// Copies that the leader asked to verify.
     requested: BTreeSet<ReplicaId>,
+    /// The requested copy that is partly verified. A step takes it out while it reads.
     verifying: Option<Verification>,
     scrub: ScrubSchedule,
+    /// The same for the current copy of the scrub pass.
     scrubbed: Option<Verification>,
 }
 
@@ -219,7 +222,7 @@ impl Scrubber {
             Ok(status) => verification.report(status),
             Err(error) => {
                 tracing::warn!(%error, "failed to verify a copy");
-                // The leader may not know about a copy that was lost earlier.
+                // The copy was lost earlier, and the leader may not know that.
                 if matches!(error, StoreError::NotFound { .. } | StoreError::Broken { .. }) {
                     events.record(verification.replica(), CopyEvent::Lost);
                 }
@@ -238,7 +241,8 @@ impl Scrubber {
                 return;
             }
             Ok(status) => {
-                // The leader compares shards by their sketches.
+                // A verified shard is reported with its sketch, a digest by which the leader checks that the shards of
+                // a chunk are consistent.
                 if !replica.is_full_copy() {
                     verification.report(status);
                 }

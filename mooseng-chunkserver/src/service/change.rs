@@ -58,7 +58,8 @@ pub(crate) struct CopyChange {
     pub(super) chunk: Arc<Chunk>,
     pub(super) token: Token,
     pub(super) owner: Owner,
-    /// The origin in the token; 0 if it has none.
+    /// The origin in the token, which distinguishes a new chunk from an older one with the same id
+    /// (`store/chunk/origin.rs`); 0 if it has none.
     pub(super) origin: u32,
     pub(super) kind: ChangeKind,
 }

@@ -29,15 +29,16 @@ impl Completion {
         self.outcome()
     }
 
-    /// The local error takes precedence; the client encounters the downstream one again under a new lease.
+    /// Returns the outcome once both results are there. The local error usually takes precedence; the client encounters
+    /// the downstream one again under a new lease.
     fn outcome(&mut self) -> Option<Result<(), CallError>> {
         if self.local.is_none() || self.downstream.is_none() {
             return None;
         }
         let local = self.local.take()?;
         let downstream = self.downstream.take()?;
-        // The client must not go on under the same version while the forwarded request can still arrive, and undo later
-        // writes.
+        // A forwarded request without an answer can still arrive, and undo later writes of the same version. If the
+        // local error would let the client go on under that version, it receives the downstream error instead.
         let is_unanswered =
             matches!(chunk_cause(&downstream), Some(ChunkCause::Silent | ChunkCause::Unreachable));
         if is_unanswered && !concerns_the_copy(&local) {
@@ -47,7 +48,8 @@ impl Completion {
     }
 }
 
-/// Whether a result makes the client distrust this server's copy. It then gets a new version before it goes on.
+/// Whether a result makes the client distrust this server's copy, and so get a new version before it goes on. Every
+/// cause of a chunk error does, except those listed.
 fn concerns_the_copy(result: &Result<(), CallError>) -> bool {
     !matches!(
         chunk_cause(result),

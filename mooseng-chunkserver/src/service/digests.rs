@@ -44,8 +44,10 @@ pub(super) fn read(
         let result = read(section)?;
         bytes.clear();
         if let ReadBytes::Memory { buffer, from, length } = &result.bytes {
+            // The result may begin before the section, at the boundary of its block.
             bytes.extend_from_slice(&buffer[*from..][..*length][(section.start - result.offset) as usize..]);
         }
+        // This cuts off what follows the section, or adds zeros if the copy ends within it.
         bytes.resize((section.end - section.start) as usize, 0);
         digests.extend(digest::of_section(&bytes));
     }

@@ -117,9 +117,11 @@ impl DiskChanges<'_> {
             .claim(&SystemEntropy, disk.root())
             .map_err(|error| error.to_string())
             .and_then(|()| {
+                // `add_disk` takes a removed disk, so the store first releases whatever it has of a failed one.
                 self.store.remove_disk(disk, true).map_err(|error| error.to_string())?;
+                let (now_unix_s, _) = self.clock.wall().timespec();
                 self.store
-                    .add_disk(disk, state, self.clock.wall().timespec().0.unsigned_abs() + DUPLICATES_KEPT_S)
+                    .add_disk(disk, state, now_unix_s.unsigned_abs() + DUPLICATES_KEPT_S)
                     .map_err(|error| format!("{}: {error}", disk.root().display()))
             });
         if let Err(reason) = added {

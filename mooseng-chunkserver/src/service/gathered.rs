@@ -81,6 +81,7 @@ pub(super) fn check_extents(extents: &[pb::WrittenExtent], payload_length: usize
     let bounds = extents
         .iter()
         .flat_map(|extent| [extent.offset.into(), u64::from(extent.offset) + u64::from(extent.length)]);
+    // The extents are ascending, disjoint and within the chunk if their starts and ends, and then its size, are sorted.
     if !bounds.chain([CHUNK_SIZE]).is_sorted() {
         return Err(rejected(
             "the extents of a write must be ascending, disjoint and within the chunk".into(),

@@ -212,6 +212,7 @@ fn admit_delivery(
         return Err(fault(ChunkCause::TokenInvalid, "the token does not allow creating a shard"));
     }
     let replica = token.part;
+    // Only the first piece may create the shard.
     let chunk = match request.offset {
         0 => store.find_or_place_for_fetch(replica)?,
         _ => store.find(replica).ok_or(StoreError::NotFound { part: replica })?,
@@ -283,7 +284,7 @@ pub(crate) struct Read {
     /// The only version that the token allows, if it excludes newer ones.
     exact_version: Option<ChunkVersion>,
     encoded: Option<EncodedShard>,
-    /// The sections whose digests are wanted instead of data.
+    /// The sections whose digests are wanted instead of data; empty for a read of data.
     digested: Vec<Range<u64>>,
 }
 
@@ -292,6 +293,7 @@ impl Read {
     pub(crate) fn ticket(&self) -> Ticket {
         let ReadRequest { oldest, offset, length, .. } = self.range;
         let mut ticket = Ticket::transfer(self.owner);
+        // With an extent, the scheduler can start adjacent reads in a row, which saves seeks.
         if length > BLOCK_SIZE && self.encoded.is_none() {
             let replica = self.chunk.id();
             ticket.extent = Some(Extent { replica, version: oldest, start: offset, end: offset + length });

@@ -24,6 +24,7 @@ pub(crate) struct ShortCircuitRequest {
     pub(crate) owner: Owner,
     oldest: ChunkVersion,
     not_in_doubt: bool,
+    /// The name of the client's Unix socket, which receives the descriptor.
     mailbox: Bytes,
 }
 
@@ -51,6 +52,7 @@ impl ShortCircuitRequest {
         if !token.read {
             return Err(fault(ChunkCause::TokenInvalid, "the token does not allow reading"));
         }
+        // Such a token allows reading only one version of the copy.
         if mooseng_protocol::token::is_exact(&request.token) {
             return Err(fault(ChunkCause::Busy, "only the server can check the version of every read"));
         }
@@ -60,7 +62,8 @@ impl ShortCircuitRequest {
         Ok(Self { chunk, owner, oldest, not_in_doubt: request.whole, mailbox: request.mailbox })
     }
 
-    /// Sends the descriptor and returns the copy's version, length and checksums.
+    /// Sends the descriptor and returns the copy's version, length and checksums. A reply without `lent` makes the
+    /// client read over the network.
     pub(crate) fn execute(&self, now: Duration) -> Result<pb::LendCopyReply, CallError> {
         let opened = self.chunk.open_short_circuit(now, self.oldest, self.not_in_doubt)?;
         let Some(opened) = opened else {

@@ -49,6 +49,7 @@ use mooseng_env::disk::CacheBypass;
 /// How long a change waits for readers of the copy.
 const READERS_WAIT: Duration = Duration::from_secs(2);
 
+/// The flags in `Chunk::published` and `Chunk::sketch`, above the 32 bits of the value.
 const PRESENT: u64 = 1 << 32;
 const IN_DOUBT: u64 = 1 << 33;
 
@@ -58,18 +59,22 @@ pub(crate) struct Chunk {
     id: ReplicaId,
     pub(super) disk: Arc<ChunkDisk>,
     pub(super) open_copies: Arc<OpenCopies<Chunk>>,
-    /// Version, `PRESENT`, `IN_DOUBT`: for reports, which must not wait for a disk.
+    /// The version with the flags `PRESENT` and `IN_DOUBT`; 0 if there is no copy. Reports read this instead of
+    /// `state`, whose lock would make them wait for the disk.
     published: AtomicU64,
-    /// `PRESENT`, and the sketch of a shard that is verified and unchanged since. Also for reports.
+    /// `PRESENT` and the sketch (a 32-bit digest) of a shard that is verified and unchanged since; otherwise 0. Reports
+    /// read it without the lock too.
     sketch: AtomicU64,
     last_used_ms: AtomicU64,
     /// Whether the copy is marked to move to an emptier disk.
     surplus: AtomicBool,
-    /// The origin for the sidecar, or 0. It is known once the copy has been opened, and changes under the lock.
+    /// The origin for the sidecar (`chunk/origin.rs`), or 0 for none. It is known once the copy has been opened, and
+    /// changes under the lock.
     origin: AtomicU32,
     /// The announced writes, which the disk's queue bounds. Its lock is innermost.
     queued_writes: Mutex<Vec<(Token, Range<u64>)>>,
     state: Mutex<State>,
+    /// Notified when a read permit is released, the running writes have ended, or the last waiter leaves.
     idle: Condvar,
 }
 
@@ -262,7 +267,8 @@ impl Chunk {
         state.open = None;
         match handled {
             Err(error @ (StoreError::Broken { .. } | StoreError::Disk { .. })) => Err(error),
-            // The error is transient, so the copy is recovered on first use. Unchecked, it is in doubt.
+            // The error is transient, so the copy is recovered on first use. Its data has not been checked, so it is in
+            // doubt.
             Err(error) => {
                 state.interrupted = true;
                 state.in_doubt = true;
@@ -327,7 +333,8 @@ impl Chunk {
         self.sketch.store(sketch.map_or(0, known), Ordering::Release);
     }
 
-    /// Returns the copy's catalogue entry, or `None` if it is packed or locked, or its sidecar has more state.
+    /// Returns the copy's catalogue entry, which holds only an id and a version. Returns `None` if the copy is absent,
+    /// packed or locked, or has a state that only its sidecar records: dirty, interrupted or in doubt.
     pub(super) fn entry(&self) -> Option<(ReplicaId, ChunkVersion)> {
         let state = self.try_lock()?;
         let is_dirty = state.open.as_ref().is_some_and(|copy| copy.dirty);
@@ -359,7 +366,8 @@ impl Chunk {
         Ok(state)
     }
 
-    /// Waits until no reader is active. A write that waited too may be first, so `await_turn` follows any wait.
+    /// Waits until no reader is active, and fails after `READERS_WAIT`. The wait releases the lock, so another write
+    /// may start meanwhile. `await_turn` is therefore called after it, to wait for that write.
     fn await_readers(
         &self,
         state: &mut MutexGuard<'_, State>,
@@ -477,7 +485,8 @@ impl Closable for Chunk {
 
     fn try_close(&self) -> bool {
         let Some(mut state) = self.try_lock() else { return false };
-        // A dirty copy on a disk that is out of service never becomes clean.
+        // A dirty copy stays open until it is clean. On a disk that is out of service it never becomes clean, and so
+        // may close.
         let dirty = state.open.as_ref().is_some_and(|copy| copy.dirty) && !self.disk.failed();
         if state.readers > 0 || dirty {
             return false;

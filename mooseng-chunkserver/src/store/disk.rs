@@ -72,7 +72,7 @@ impl DiskState {
 #[derive(Debug)]
 pub(crate) struct ChunkDisk {
     pub(super) disk: Arc<dyn Disk>,
-    /// The same disk.
+    /// The same object as `disk`, with its concrete type.
     pub(super) anchored: Arc<AnchoredDisk>,
     root: PathBuf,
     pub(super) cluster: ClusterId,
@@ -80,12 +80,13 @@ pub(crate) struct ChunkDisk {
     pub(super) events: Arc<CopyEvents>,
     /// The index of its state in [`DiskState::ALL`].
     state: AtomicU8,
+    /// It is out of service: it has failed, or has been removed.
     failed: AtomicBool,
     stalled: AtomicBool,
     retired: AtomicBool,
     /// Held while the disk enters or leaves service.
     pub(crate) changing: Mutex<()>,
-    /// Until when a local reader may hold a descriptor.
+    /// Until when a short-circuit reader on this machine may hold a descriptor of one of its files.
     passed_until: Mutex<Duration>,
     /// For how many more probes it reports that space is being freed.
     freeing_probes: AtomicU8,
@@ -97,6 +98,7 @@ pub(crate) struct ChunkDisk {
     /// Identifies its file system; 0 if unknown.
     volume: AtomicU64,
     copies: AtomicU64,
+    /// The number for the staging files of the next fetch.
     incoming: AtomicU64,
     pub(super) quarantine: Quarantine,
     /// A request was refused for lack of space since the quarantine was last purged.
@@ -184,6 +186,7 @@ impl ChunkDisk {
         *self.lock_fingerprint() = Some(fingerprint);
         self.volume.store(self.disk.volume(&self.root).unwrap_or(0), Ordering::Relaxed);
         self.anchored.attach(&self.root.join(IDENTITY_FILE))?;
+        // A copy's directory is named after the lowest byte of its chunk id.
         for low in 0..=255 {
             self.disk.create_dir_all(&self.root.join(format!("{low:02x}")))?;
         }
@@ -248,9 +251,9 @@ impl ChunkDisk {
     }
 
     /// Takes the disk out of service without a failure, or returns it to service.
-    pub(super) fn set_offline(&self, out: bool) {
+    pub(super) fn set_offline(&self, is_offline: bool) {
         self.reason.lock().clear();
-        self.failed.store(out, Ordering::Release);
+        self.failed.store(is_offline, Ordering::Release);
     }
 
     /// Copies on the disk.

@@ -45,6 +45,7 @@ impl Store {
     /// Sets a disk's state and reports the affected copies to the masters.
     pub(crate) fn set_disk_state(&self, disk: &Arc<ChunkDisk>, state: DiskState) {
         disk.set_state(state);
+        // If the disk has too many copies for single events, this schedules a full report instead.
         if !self.events.admit_or_report_fully(disk.copies()) {
             return;
         }
@@ -78,11 +79,13 @@ impl Store {
             let was = chunk.release()?;
             let mut index = self.lock();
             match was {
+                // The index has dropped or replaced this entry meanwhile.
                 _ if !index.has(&chunk) => {}
                 Phase::Present | Phase::Broken => index.mark_broken(&chunk),
                 Phase::Absent | Phase::Gone => index.remove(chunk.id()),
             }
         }
+        // A failed disk must lose its mount marker, which `ChunkDisk::close` leaves once the state is `Removed`.
         if has_failed {
             self.close_disk(disk);
         }
@@ -141,6 +144,7 @@ impl Store {
             disk.close();
             return Err(error);
         }
+        // Each page is removed from `found`, so the first page is always the next one, until it is empty.
         while let page @ [_, ..] = &found.ids_after(self.number(disk), None, WALK_STEP)[..] {
             for replica in page {
                 if let Some(chunk) = found.get(*replica) {
@@ -159,6 +163,7 @@ impl Store {
 
     /// Indexes and reports a copy of an added disk, unless the server has one that is at least as new.
     fn adopt(&self, chunk: Arc<Chunk>, until_unix_s: u64) {
+        // If the server has the chunk already, that other copy is quarantined when it is the worse of the two.
         if let Some((other, (version, is_in_doubt))) = self.find(chunk.id()).zip(chunk.published()) {
             // Of two copies with one version, only one in doubt may lack data that was closed but not synced.
             let wins_a_tie = !is_in_doubt && other.published().is_some_and(|(_, is_in_doubt)| is_in_doubt);
@@ -168,7 +173,8 @@ impl Store {
         }
         let mut index = self.lock();
         if index.get(chunk.id()).is_some_and(|other| other.published().is_some()) {
-            // This costs several syncs, and every request needs the index.
+            // The other copy has stayed, so the added one goes. That costs several syncs, and every request needs the
+            // index, so its lock is released first.
             drop(index);
             return chunk.quarantine_handler().quarantine_duplicate(|_| true, until_unix_s);
         }

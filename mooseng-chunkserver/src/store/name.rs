@@ -36,8 +36,8 @@ impl Stem {
             return None;
         }
         let chunk = ChunkId::from_raw(u64::from_str_radix(digits, 16).ok()?);
-        let Some(replica) = rest.strip_prefix('p') else { return Some((ReplicaId::full_copy(chunk), rest)) };
-        let (digits, rest) = replica.split_once('.')?;
+        let Some(after_p) = rest.strip_prefix('p') else { return Some((ReplicaId::full_copy(chunk), rest)) };
+        let (digits, rest) = after_p.split_once('.')?;
         let canonical = digits.len() == 2 && digits.bytes().all(|digit| digit.is_ascii_digit());
         let index = digits.parse().ok().filter(|index| canonical && *index != 0)?;
         Some((ReplicaId::new(chunk, index)?, rest))

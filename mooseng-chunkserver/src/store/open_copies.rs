@@ -66,7 +66,7 @@ impl<C: Closable> OpenCopies<C> {
         let mut by_age = self.list();
         let excess = by_age.len().saturating_sub(max);
         by_age.sort_by_cached_key(|copy| copy.last_used_ms());
-        by_age.iter().filter(|copy| copy.try_close()).take(excess).count() == excess
+        close_first(&by_age, excess) == excess
     }
 
     /// Adds an opened copy, and closes others if too many are open.
@@ -88,7 +88,7 @@ impl<C: Closable> OpenCopies<C> {
         by_age.sort_by_cached_key(|other| other.last_used_ms());
         // Close a batch to amortize the sort. Copies in use are skipped; on a hung disk that may be all of them.
         let batch = max.div_ceil(8).min(BATCH_MAX);
-        by_age.iter().filter(|other| other.try_close()).take(batch).for_each(drop);
+        close_first(&by_age, batch);
     }
 
     /// Closes the chosen copies, except those in use.
@@ -109,6 +109,20 @@ impl<C: Closable> OpenCopies<C> {
     }
 }
 
+/// Closes up to `count` of the copies in their order, skipping those in use. Returns how many it has closed.
+fn close_first<C: Closable>(copies: &[Arc<C>], count: usize) -> usize {
+    let mut closed = 0;
+    for copy in copies {
+        if closed == count {
+            break;
+        }
+        if copy.try_close() {
+            closed += 1;
+        }
+    }
+    closed
+}
+
 fn address<C>(copy: &C) -> usize {
     std::ptr::from_ref(copy).addr()
 }
@@ -116,7 +130,11 @@ fn address<C>(copy: &C) -> usize {
 /// Returns the live copies and prunes dropped ones, whose files are already closed.
 fn living<C>(copies: &mut HashMap<usize, Weak<C>>) -> Vec<Arc<C>> {
     let mut living = Vec::with_capacity(copies.len());
-    copies.retain(|_, copy| copy.upgrade().map(|copy| living.push(copy)).is_some());
+    copies.retain(|_, copy| {
+        let Some(copy) = copy.upgrade() else { return false };
+        living.push(copy);
+        true
+    });
     living
 }
 

@@ -1,4 +1,5 @@
-//! The layout of a chunk that is cloned: which copy, data shard or patch stores each byte, and where.
+//! The layout of a chunk that is cloned: which copy, data shard or patch stores each byte, and where. A *patch* holds
+//! the bytes that were written over shared data, and hides what lies below it.
 
 use bytes::Bytes;
 use mooseng_protocol::{convert, schema};
@@ -36,7 +37,8 @@ pub(super) struct Place {
 /// Maps the offsets of a chunk to places.
 #[derive(Debug)]
 pub(super) struct Layout {
-    /// The blocks are striped over `width` replicas from this one. The patches follow them.
+    /// The position in the list of replicas of the full copy, or of the first data shard. The blocks are striped over
+    /// `width` replicas from there (1 for a full copy), and the patches follow those in the list.
     first: usize,
     width: u32,
     /// The valid bytes of the stripes.
@@ -78,11 +80,12 @@ impl Layout {
         Some(layout)
     }
 
-    /// Returns the place of a byte, or `None` for a zero that is not stored, and the offset in the same block up to
-    /// which the following bytes are adjacent to it.
+    /// Returns where the byte at `offset` is stored, and the end of its run. The place is `None` for a zero that is not
+    /// stored. The run consists of the following bytes of the block that are stored adjacently, or are such zeros too.
     pub(super) fn locate(&self, offset: u32) -> (Option<Place>, u32) {
         let block = offset / BLOCK;
         let mut end = (block + 1) * BLOCK;
+        // The topmost patch that has the byte wins. A patch that begins later ends the run of whatever lies below it.
         for (number, patched) in self.patches.iter().enumerate().rev() {
             match patched.overlapping(offset..end).next() {
                 Some(range) if range.start <= offset => {

@@ -32,6 +32,8 @@ impl Placement {
         let wanted = ChunkVersion::from_raw(command.version);
         let is_disk_full = chunk.disk().space().is_short();
 
+        // A copy that is new enough is fetched again only if the leader asks to replace that very version: in place if
+        // the copy is in doubt, and on another disk if it should leave its own.
         if let Some((version, in_doubt)) = chunk.has(wanted) {
             let may_replace = command.replace && version == wanted;
             if may_replace && in_doubt {
@@ -43,7 +45,8 @@ impl Placement {
             return Ok(Self::Present { version, in_doubt });
         }
 
-        // A stale copy on a full disk has left its chain for lack of space, and its replacement would not fit there either.
+        // A stale copy on a full disk has left its chain for lack of space, and its replacement would not fit there
+        // either. If no other disk takes it, the fetch still tries this one.
         if is_disk_full
             && let Some((stale, _)) = chunk.published()
             && stale < wanted

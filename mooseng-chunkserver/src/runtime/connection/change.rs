@@ -49,6 +49,7 @@ impl Connection {
 
         // The sender may have given up this connection and repeated the request on a new one. Running it here too could
         // undo a later write. The turn lasts until the change is queued and forwarded, so that no repetition passes it.
+        // There is no turn if a later connection of the same chain link has carried a change (`link_order.rs`).
         let turn = self.order.admit();
         if turn.is_none() || self.is_replaced() {
             return Err(Failure::Connection(TransportError::Closed { peer: reader.peer().to_owned() }));
@@ -126,6 +127,8 @@ impl Connection {
     /// repeated there, so running them here too could undo a later write.
     fn is_replaced(&self) -> bool {
         let accepted = self.service.counters.accepted.get();
-        self.accepted.replace(accepted) != accepted && is_hung_up(&self.socket)
+        let previously_accepted = self.accepted.replace(accepted);
+        // Only a newly accepted connection can be the replacement, so most changes need no system call.
+        previously_accepted != accepted && is_hung_up(&self.socket)
     }
 }

@@ -1,5 +1,7 @@
 //! Runs server-side copies, each on the thread of the connection that asked for it: a client sends one request per
 //! connection. Reads and writes of this server's own copies go directly to its disks' threads.
+//!
+//! A *server-side copy* reads a range from other chunks and writes it as a client would, for `copy_file_range`.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -57,6 +59,7 @@ pub(super) fn serve(
     });
     let data = match read {
         Ok(data) => data,
+        // This is no error reply, after which the client would have to assume that some writes have happened.
         Err(error) => return Ok(pb::CopyRangeReply { copied: false, reason: error_chain(&error) }),
     };
     let writes = copy.writes(&data, |length| service.copier.memory.take_unbounded(length))?;
@@ -74,9 +77,9 @@ struct Transfer<'a> {
     local: u32,
     /// The end of [`READ_WINDOW`].
     until: Duration,
-    /// Tells the client that the copy is progressing.
+    /// Reports to the client that the copy is progressing.
     report: &'a dyn Fn(),
-    /// Set by the chains of the writes.
+    /// Set when the chain of a write reports progress over a slow link, and cleared by `next_result`.
     has_progressed: Arc<AtomicBool>,
 }
 
@@ -147,10 +150,13 @@ impl Transfer<'_> {
         let idle = {
             let idle = &mut copier.peers().idle;
             idle.retain(|(_, _, stream)| !stream.socket().is_superseded());
-            idle.iter().rposition(|(other, ..)| other == address).map(|at| idle.swap_remove(at).2)
+            idle.iter().rposition(|(other, ..)| other == address).map(|position| {
+                let (_, _, stream) = idle.swap_remove(position);
+                stream
+            })
         };
         let (stream, reply, payload) = match idle.map(exchange) {
-            // The other server may have closed an unused connection.
+            // There is no unused connection, or the other server has closed it meanwhile.
             None
             | Some(Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))) => {
                 exchange(FrameStream::connect(address, &copier.caller, timeout)?.0)?
@@ -172,11 +178,17 @@ impl Transfer<'_> {
         // A write has up to two results: this server's, and that of the rest of its chain.
         let (done, results) = sync_channel(2 * writes.len());
         let mut outcome = Ok(());
-        let mut started = 0;
+        let mut results_due = 0;
+        // After an error no further write starts, but those that have started are still awaited.
         for write in writes {
-            outcome = outcome.and_then(|()| self.start(write, data, &done).map(|count| started += count));
+            if outcome.is_ok() {
+                match self.start(write, data, &done) {
+                    Ok(count) => results_due += count,
+                    Err(error) => outcome = Err(error),
+                }
+            }
         }
-        for _ in 0..started {
+        for _ in 0..results_due {
             let result = self.next_result(&results, &mut until);
             if outcome.is_ok() {
                 outcome = result;
@@ -207,7 +219,8 @@ impl Transfer<'_> {
 
     /// Starts a write, and returns the number of results that it will send.
     fn start(&mut self, write: Write, data: &Arc<Buffer>, done: &Done) -> Result<usize, CallError> {
-        // Another server relies on this one's check, even if this one stores nothing.
+        // The server that receives a forwarded write relies on this one to refuse a voided token. The token is
+        // therefore checked even if this server stores nothing.
         let now_unix_s = self.service.now().unix_s;
         let replica = convert::replica(write.request.chunk, write.request.part)?;
         let token = self.tokens.check(&write.request.token, replica, now_unix_s)?;
@@ -275,6 +288,7 @@ impl Sources for Transfer<'_> {
         result
     }
 
+    /// This server is asked first, and those that have recently failed last.
     fn rank(&self, server: &pb::ServerAddress) -> u8 {
         let has_failed =
             self.service.copier.peers().failed.iter().any(|(address, _)| *address == server.address);

@@ -1,4 +1,5 @@
-//! Serves the reads of a group of small files, with one job on each disk concerned.
+//! Serves the reads of a group of small files, with one job on each disk concerned. A read that fails leaves its entry
+//! in the reply empty; the client learns the reason from a single read. Only an invalid token fails the whole group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +63,7 @@ impl Connection {
             let service = Arc::clone(&self.service);
             let collected = Arc::clone(&collected);
             let Some(owner) = reads.first().map(|(_, read)| read.owner) else { continue };
-            // The reads of a disk that has stopped stay unanswered.
+            // If the disk has stopped, its reads keep their empty entries.
             drop(self.run_on_disk(Some(disk), owner, move || {
                 for (position, read) in reads {
                     let chunk = execute(&service, &read).unwrap_or_default();

@@ -34,7 +34,8 @@ impl Connection {
         let queued_at = service.clock.monotonic();
         let job = move || {
             let now = service.clock.monotonic();
-            // A client repeats a read that has timed out. An overloaded disk would soon serve only reads that have no reader.
+            // A client hangs up when a read times out, and repeats it. Without this check, an overloaded disk would
+            // soon serve only reads that were given up.
             if now >= queued_at + LONG_QUEUED && is_hung_up(&socket) {
                 let message = "the client has hung up while its read waited for the disk".into();
                 return outbox.refuse(in_flight, &CallError::Unavailable { message });
@@ -56,7 +57,8 @@ impl Connection {
         in_flight: InFlight,
         short_circuit: ShortCircuitRequest,
     ) -> Result<(), CallError> {
-        // A socket of that name on this machine would belong to another process.
+        // The request names the Unix socket that is to receive the descriptor. If the client is on another machine, a
+        // socket of that name here would belong to another process, so the reply declines.
         if !self.is_local {
             self.outbox.reply(in_flight, Reply::ShortCircuit(pb::LendCopyReply::default()));
             return Ok(());

@@ -106,11 +106,12 @@ impl<'a> Transfer<'a> {
             } else {
                 self.fetch.take(&piece.reply, &piece.bytes)?
             };
-            // The clients' writes draw on the same buffers.
+            // The clients' writes draw on the same buffers, so this one is freed before the deliveries and the pause.
             drop(piece);
             self.deliver();
 
-            // An import has its own limit. The last piece is paid for too, or short copies would escape the limit of repair.
+            // The limit of repair requires a pause after the last piece too, or short copies would escape it. An import
+            // has its own limit instead, which requires none after the last piece.
             let import_due =
                 requested_at + self.fetch.time_for(self.fetch.received_bytes() - received_before);
             let due = if is_complete { repair_due } else { repair_due.max(import_due) };
@@ -143,6 +144,7 @@ impl<'a> Transfer<'a> {
             fetcher.record_arrival(bytes, time);
         }
         let delay = fetcher.spend(bytes as u64);
+        // A fetch for which writers wait counts against the limit, but does not pause for it.
         if self.fetch.is_awaited() { Duration::ZERO } else { now + delay }
     }
 
@@ -168,7 +170,7 @@ impl<'a> Transfer<'a> {
 
     /// Changes to long pieces once the link has proved fast. On a slow link they would take too long to show progress.
     fn adapt_to_link(&mut self) {
-        // Pieces that are requested already would cross the link twice.
+        // A change of the length abandons the pieces that are requested already, which would then cross the link twice.
         let is_between_ranges = !self.connections.values().any(Pipeline::has_requests);
         if !self.is_pipelined
             && is_between_ranges
@@ -199,6 +201,8 @@ impl<'a> Transfer<'a> {
         let following = self.fetch.following(distant_bytes);
         let pipeline =
             self.connection((address, Purpose::Read { chunk: request.chunk, index: request.part }))?;
+        // `following` is `Some` for a delta, which reads only selected ranges and lists its next requests. `sources` is
+        // `Some` if the adjacent pieces are likely to be wanted next, and counts the sources that are read in turn.
         match (following, sources) {
             (Some(following), _) if pipeline.is_distant => pipeline.request_before(request, following),
             (Some(_), _) | (None, None) => pipeline.request(request, 0),

@@ -1,4 +1,5 @@
-//! Sends a payload from its file, for no longer than the writers of that file can wait.
+//! Sends a payload from its file, for no longer than the writers of that file can wait. The payload holds a
+//! `ReadPermit`, which blocks all changes of its copy.
 
 use std::time::{Duration, Instant};
 

@@ -43,7 +43,7 @@ pub(crate) enum Reply {
     Disks(schema::ListDisksReply),
     /// To a request for a short-circuit descriptor.
     ShortCircuit(pb::LendCopyReply),
-    /// To a read: this range of the buffer is the payload.
+    /// To a read. Its payload, if any, is in the buffer: the numbers are its offset and its length.
     Read(pb::ReadChunkReply, Option<(Buffer, usize, usize)>),
     /// The remainder of a read reply that did not fit in the socket buffer.
     Remainder(Buffer, Range<usize>),

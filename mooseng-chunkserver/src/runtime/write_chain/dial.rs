@@ -1,4 +1,4 @@
-//! Opens connections to the next server of a chain, and tells a dead server from a local error.
+//! Opens connections to the next server of a chain, and distinguishes a dead server from a local error.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -50,7 +50,9 @@ pub(super) struct Sample {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PeerFailure {
+    /// The server does not reply, or the network does not reach it.
     Silent,
+    /// Its host refuses the connection.
     Gone,
 }
 
@@ -86,6 +88,7 @@ impl Dialer {
         rtt: Duration,
     ) -> Result<Connection, CallError> {
         let number = self.opened.fetch_add(1, Ordering::Relaxed) + 1;
+        // The hello carries this number as its `epoch`, from which the next server learns the routing (`Routing::of`).
         let announced = match routing {
             Routing::Single => 0,
             Routing::Spread => number,

@@ -1,11 +1,12 @@
 //! Decides when a link opens another connection for bulk data. Pure.
 
-/// A link gets a further connection only after it has completed this much since the last. A slow link is recognised sooner.
+/// A link gets a further connection only after it has completed this much since the last. A slow link, which would gain
+/// nothing from one, is recognised before it gets that far.
 const PROOF_BYTES: usize = 8 << 20;
 /// The pause after a connection could not be opened, in ms.
 const RETRY_AFTER_MS: u64 = 2000;
-/// A server opens one connection for bulk data for this many that it accepts. The others then accept about as few from
-/// their peers, which fits into the part of their tables that clients cannot fill.
+/// A server may open one connection for bulk data for this many that it can accept. Its peers do the same, so each
+/// server receives about as few, which fit into the part of its connection table that clients cannot fill.
 const ACCEPTED_PER_OPENED: usize = 16;
 
 /// The most connections for bulk data.
@@ -21,20 +22,21 @@ impl BulkLimits {
         Self { per_link, total: accepted_max / ACCEPTED_PER_OPENED }
     }
 
-    /// Whether a link that has `of_link` of the server's `total` connections may open another. Half are kept for the first
-    /// one of each link, which frees its small requests.
+    /// Whether a link that has `of_link` of the server's `total` connections may open another. Half of the limit is
+    /// kept for the first one of each link, without which its small requests wait behind bulk data.
     pub(super) fn allow(self, of_link: usize, total: usize) -> bool {
         if of_link == 0 { total < self.total } else { of_link < self.per_link && total < self.total / 2 }
     }
 }
 
-/// What a request with bulk data has found.
+/// Whether a request needs another connection for bulk data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Demand {
     /// The link has no connection for bulk data.
     First,
     /// All of them are in use.
     Further,
+    /// No further one would help: one is free, the link is slow, or the request has no bulk data.
     Met,
 }
 

@@ -1,4 +1,4 @@
-//! Describes a copy for masters whose restored metadata does not: its length, and a shard's encoding.
+//! Returns what masters may lack about a copy after their metadata was restored: its length, and a shard's encoding.
 
 use std::sync::Arc;
 

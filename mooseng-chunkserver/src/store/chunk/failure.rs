@@ -53,11 +53,12 @@ impl Chunk {
     pub(in crate::store) fn handle_error_unlocked(self: &Arc<Self>, error: StoreError) -> StoreError {
         let mut state = match self.lock_for_write() {
             Ok(state) => state,
-            // The next read finds the error again.
+            // The error stays unhandled for now, but the next read meets it again.
             Err(busy) => return busy,
         };
         match self.handle_error::<()>(&mut state, Err(error)) {
             Err(error) => error,
+            // This does not happen: `handle_error` never turns an error into a success.
             Ok(()) => StoreError::NotFound { part: self.id },
         }
     }

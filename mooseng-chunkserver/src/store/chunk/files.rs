@@ -1,4 +1,7 @@
 //! The data file and the sidecar of one copy, and the order in which they become durable.
+//!
+//! The sidecar has a header and a *table* with one checksum per block. A new copy also has a *create-intent record* in
+//! the disk's `create_log`, which stands in for its files until they are durable.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -153,6 +156,7 @@ impl ChunkFiles<'_> {
         let open = |path: &Path| self.disk.disk.open(path, OpenMode::Read).map_err(self.io());
         let data = open(&paths.data)?;
         let meta = open(&paths.meta)?;
+        // The files may be unsynced although the copy is clean: a killed process has left them, or the copy is new.
         if state.untouched || self.disk.create_log.version(self.id).is_some() {
             data.sync_data().and_then(|()| meta.sync_data()).map_err(|source| self.disk_failure(source))?;
             state.untouched = false;

@@ -30,6 +30,7 @@ impl OpenCopy {
             table: Vec::with_capacity(blocks(length)),
             dirty,
             is_sealed: false,
+            // A dirty copy begins with one unsynced change, so that the first sync is not skipped.
             changes: u64::from(dirty),
             synced: 0,
             last_write: now,
@@ -125,8 +126,8 @@ impl Chunk {
     /// may be new, torn or corrupt. Synced data is intact if the disk honours syncs; the *in doubt* mark covers the
     /// rest and any damage since.
     ///
-    /// If the kernel kept all writes, the running checksums must match. They do not if the kill cut a write short or
-    /// the disk damaged data.
+    /// Each write also leaves its checksums in the sidecar, without a sync. If the kernel kept all writes, these
+    /// *running checksums* must match. They do not if the kill cut a write short or the disk damaged data.
     fn recover(&self, copy: &mut OpenCopy, state: &mut State, meta: &dyn DiskFile) -> Result<(), StoreError> {
         let mut block = vec![0; BLOCK_SIZE as usize];
         for index in 0..blocks(copy.length) {
@@ -160,7 +161,7 @@ impl Chunk {
         version: ChunkVersion,
         now: Duration,
     ) -> Result<(), StoreError> {
-        // After any failure, the next attempt chooses a disk again.
+        // `Gone` stays if any step fails. The store then drops this entry, and the next attempt chooses a disk again.
         state.phase = Phase::Gone;
         if self.disk.space().bytes_for_new_copies() == 0 {
             return Err(self.disk.space().refusal(self.id()));
@@ -171,6 +172,7 @@ impl Chunk {
             .map_err(|source| self.files().creation_failed(state, source))?;
         let is_logged =
             self.disk.create_log.record(self.id(), version).map_err(|source| self.disk_failure(source))?;
+        // The log had no space for a create-intent record, so the sidecar and the names are synced instead.
         if !is_logged {
             meta.sync_data()
                 .and_then(|()| self.disk.disk.sync_dir(&self.disk.layout().directory(self.id())))
@@ -197,12 +199,13 @@ impl Chunk {
         let adopts_version = state.version != version;
         let flags = HeaderFlags { version, interrupted: false, in_doubt: state.in_doubt };
         let Some(copy) = state.open.as_mut() else { return Err(StoreError::NotFound { part: self.id() }) };
-        // The sidecar stays open from when its header is marked dirty.
+        // The sidecar stays open from when its header is marked dirty, so an open one shows that this has been done.
         if copy.sidecar.is_some() && !adopts_version {
             return Ok(());
         }
         copy.sidecar = Some(self.files().store_dirty(flags)?);
         copy.dirty = true;
+        // A seal stops only the lease of its own version.
         copy.is_sealed &= !adopts_version;
         self.set_version(state, version);
         Ok(())

@@ -1,7 +1,7 @@
 //! Keeps an existing copy from standing for a new chunk that restored masters gave the same id.
 //!
-//! Versions cannot tell the two apart, because both begin at 1. The tokens of an uncommitted chunk therefore name its
-//! *origin*, which the copies that they create keep in their sidecars.
+//! Versions cannot distinguish the two, because both begin at 1. The tokens of an uncommitted chunk therefore carry a
+//! number, its *origin*, which the copies that they create keep in their sidecars.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ impl Chunk {
         if state.phase == Phase::Absent {
             self.origin.store(origin, Ordering::Relaxed);
         }
-        // The change itself reports these.
+        // The change that follows creates a missing copy, or reports an unusable copy or an outdated token itself.
         if self.check_present(&state).is_err() || state.version > token.version {
             return Ok(());
         }
@@ -31,7 +31,8 @@ impl Chunk {
             let opened = self.open_unused(&mut state).map(drop);
             self.handle_error(&mut state, opened)?;
             let found = self.origin.load(Ordering::Relaxed);
-            // A power cut may take a new copy's header. The first write to a copy in doubt empties it.
+            // A power cut may take a new copy's header, and with it the origin. Such a copy is in doubt, so the first
+            // write empties it, and it may take this origin.
             if found == origin || (found == 0 && state.in_doubt) {
                 self.origin.store(origin, Ordering::Relaxed);
                 return Ok(());

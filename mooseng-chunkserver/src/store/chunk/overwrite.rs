@@ -19,7 +19,7 @@ const VERIFIED_FOR: Duration = Duration::from_secs(60);
 static ZEROS: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
 /// The checksum of a block of zeros with the seed 0.
 static ZERO_BLOCK: LazyLock<u32> = LazyLock::new(|| crc32c::crc32c(&ZEROS));
-/// How each bit of the seed changes it.
+/// For each bit of the seed, the bits of `ZERO_BLOCK` that it flips.
 static ZERO_BLOCK_BY_BIT: LazyLock<[u32; 32]> =
     LazyLock::new(|| std::array::from_fn(|bit| shifted(1 << bit, ZEROS.len())));
 
@@ -75,9 +75,11 @@ pub(super) fn merged_checksum(
     let Section { index, from, bytes, crc } = section;
     let block_start = u64::from(index) * BLOCK_SIZE;
     let old_length = copy.length.saturating_sub(block_start).min(BLOCK_SIZE) as usize;
+    // The section replaces all data of the block.
     if from == 0 && bytes.len() >= old_length {
         return Ok(crc);
     }
+    // The section only appends.
     if from >= old_length {
         return Ok(crc32c::crc32c_append(old_crc, bytes));
     }
@@ -96,6 +98,8 @@ pub(super) fn merged_checksum(
         copy.verified.insert(index, now);
     }
     let replaced = &old[from - wanted.start..to - wanted.start];
+    // `replaced` and `replacing` have the same length, so the XOR of their checksums is the change at the end of the
+    // range. Shifted over the rest of the old block, it is the change of the block's checksum.
     let difference = of(replaced) ^ if appended.is_empty() { crc } else { of(replacing) };
     Ok(crc32c::crc32c_append(old_crc ^ shifted(difference, old_length - to), appended))
 }
@@ -106,8 +110,8 @@ fn shifted(difference: u32, length: usize) -> u32 {
     !crc32c::crc32c_append(!difference, &ZEROS[..length])
 }
 
-/// Returns the checksum `crc` after `length` zeros, at most a block. A whole block needs no pass over its bytes, because
-/// writes that arrive out of order leave many.
+/// Returns the checksum `crc` after `length` zeros, at most a block. Writes that arrive out of order leave many whole
+/// blocks of zeros, so those are computed from a table instead of a pass over their bytes.
 pub(super) fn append_zeros(crc: u32, length: usize) -> u32 {
     if length < ZEROS.len() {
         return crc32c::crc32c_append(crc, &ZEROS[..length]);

@@ -44,8 +44,8 @@ impl<'a> QuarantineHandler<'a> {
         }
     }
 
-    /// Prepares to restore `version` by quarantining an older copy. If there is no usable copy, returns the lock to
-    /// hold during the restore.
+    /// Prepares to restore `version`. Returns `None` after it has quarantined an older copy. If there is no usable
+    /// copy, returns the lock to hold during the restore.
     pub(in crate::store) fn prepare_restore(
         &self,
         version: ChunkVersion,
@@ -96,8 +96,8 @@ impl<'a> QuarantineHandler<'a> {
         }
     }
 
-    /// Quarantines a duplicate on this server, if `loses` accepts its version. The other copy has the same name, so
-    /// no loss is reported.
+    /// Quarantines one of two copies of a chunk on this server, if `loses` accepts its version. The leader knows both
+    /// by the same id, so no loss is reported.
     pub(in crate::store) fn quarantine_duplicate(
         &self,
         loses: impl FnOnce(ChunkVersion) -> bool,
@@ -119,7 +119,9 @@ impl<'a> QuarantineHandler<'a> {
 
     fn move_to_quarantine(&self, state: &mut State, until_unix_s: u64) -> Result<(), StoreError> {
         let has_files = self.chunk.unpacker().unpack_or_delete(state);
-        if self.chunk.handle_error(state, has_files)? {
+        // A packed copy that cannot be unpacked for lack of space has been deleted instead, and leaves nothing to move.
+        let has_files = self.chunk.handle_error(state, has_files)?;
+        if has_files {
             let length = self.chunk.files().prepare_move(state);
             let length = self.chunk.handle_error(state, length)?;
             let entry = QuarantineEntry { until_unix_s, replica: self.chunk.id(), version: state.version };
@@ -173,7 +175,8 @@ impl<'a> QuarantineHandler<'a> {
         Ok(())
     }
 
-    /// Like [`Self::restore`], for a copy from a bundle. It becomes a record again, with its stored checksums.
+    /// Like [`Self::restore`], for a copy from a *bundle*, in which packed copies are quarantined together. It becomes
+    /// a record in a container again, with its stored checksums.
     pub(in crate::store) fn restore_bundled(
         &self,
         entry: &QuarantineEntry,

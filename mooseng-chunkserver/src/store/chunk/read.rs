@@ -22,7 +22,7 @@ use mooseng_env::{Buffer, BufferPool};
 
 /// Reads of at least this length are sent zero-copy, in whole blocks.
 const ZERO_COPY_MIN: u64 = BLOCK_SIZE;
-/// That is not done if the rest of those blocks would add more than one byte for this many requested ones.
+/// A reply holds whole blocks only if they add at most one surplus byte for this many requested ones.
 const REQUESTED_PER_SURPLUS: u64 = 3;
 /// A copy written within this time is read through memory: a slow receiver of a zero-copy read would make its writer
 /// wait.
@@ -203,7 +203,9 @@ impl Chunk {
         }
 
         let range = plan.reply_range(request);
-        // These calls consume the plan and its permit; otherwise error handling would wait for that permit.
+        // Each way of reading consumes the plan and its permit; otherwise error handling would wait for that permit.
+        // The first verifies in memory: for a partial block, on request, for a copy that is being written, and for a
+        // file without a descriptor to send from.
         let result =
             if range == ReplyRange::Requested || request.verify || plan.hot || plan.file.fd().is_none() {
                 plan.read_and_verify(buffers, range)
@@ -329,7 +331,7 @@ impl Plan {
         let Body { file, base, length: copy_length } = body;
         let Selection { requested, aligned, checksums } = selection;
 
-        // A packed copy is not open, and is neither of these.
+        // A packed copy is never open, and so counts as neither sequential nor hot.
         let mut sequential = false;
         let mut hot = false;
         if let Some(copy) = &mut state.open {
@@ -377,6 +379,7 @@ impl Plan {
     }
 
     /// Whether to bypass the page cache: only for uncached data, in maximum-length reads or the last read of a copy.
+    /// The copy's `CacheBypass` has the last word, and records the read.
     fn bypasses_cache(&self, now: Duration) -> bool {
         let start = self.aligned.start;
         let length = self.aligned_length();
@@ -446,8 +449,8 @@ impl Plan {
         Ok(self.result(start, checksums, ReadBytes::Memory { buffer, from, length }))
     }
 
-    /// Whether the last byte is missing from the page cache, or still on its way there. Unlike `cachestat(2)`, every
-    /// supported kernel can tell that.
+    /// Whether the last byte is missing from the page cache, or still on its way there. A read that must not block
+    /// shows that on every supported kernel, whereas some lack `cachestat(2)`.
     fn needs_disk(&self) -> bool {
         let Some(fd) = self.file.fd() else { return false };
         let last = self.base + self.aligned.end - 1;

@@ -28,8 +28,8 @@ impl Chunk {
         self.handle_error(&mut state, done)
     }
 
-    /// Returns the blocks of `holes` in which the copy has only zeros. It reads them, because data can have the checksum of
-    /// zeros.
+    /// Returns the blocks of `holes` in which the copy has only zeros. It reads them instead of comparing checksums,
+    /// because other data can have the checksum of zeros.
     pub(crate) fn find_zeros(
         self: &Arc<Self>,
         now: Duration,

@@ -151,7 +151,8 @@ impl Chunk {
             self.files().sync_data_file(copy).and_then(|()| self.files().store_clean(copy, flags))
         });
         match self.handle_error(&mut state, sealed) {
-            // The file must stay deletable, and a full disk takes no appends.
+            // A full disk may have no room for the seal, but it takes no appends either. The call succeeds, because the
+            // chunk's file must stay deletable.
             Err(StoreError::NoSpace { .. }) => Ok(()),
             sealed => sealed,
         }
@@ -196,7 +197,8 @@ impl Chunk {
             self.disk.uncount_copy();
         }
         self.disk.create_log.erase(self.id());
-        // A refused write leaves an empty copy, for whose deletion the next writer must not wait.
+        // Writers may wait while a full disk reports that it is freeing space. A refused write leaves an empty copy,
+        // whose deletion frees none, so the next writer must not wait for it.
         let is_empty = || self.files().open_data(OpenMode::Read)?.is_empty();
         if self.disk.space().is_short() && matches!(is_empty(), Ok(false)) {
             self.disk.space().note_freeing();

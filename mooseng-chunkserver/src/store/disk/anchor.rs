@@ -79,6 +79,7 @@ impl AnchoredDisk {
         *self.anchor.lock() = anchor;
     }
 
+    /// Returns `synced`, unless that sync has failed for lack of descriptors. Then syncs the whole file system instead.
     fn or_syncfs(&self, synced: io::Result<()>) -> io::Result<()> {
         if !synced.as_ref().is_err_and(out_of_files) {
             return synced;
@@ -107,7 +108,7 @@ impl Disk for AnchoredDisk {
         let mut opened = self.opened.lock();
         if opened.len() == opened.capacity() {
             opened.retain(|file| file.strong_count() > 0);
-            // As many opens again pass before the next sweep.
+            // Room for as many again keeps the sweeps rare, so that their cost per open is constant.
             let open = opened.len();
             opened.reserve(open);
         }

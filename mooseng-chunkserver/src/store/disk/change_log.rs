@@ -97,7 +97,7 @@ impl ChangeLog {
         Some(Log { generation, file, ranges: decode(&bytes)? })
     }
 
-    /// Whether a copy may have changed since the catalogue read at startup.
+    /// Whether a copy may have changed since the catalogue read at startup. Without a catalogue, every copy may have.
     pub(in crate::store) fn contains(&self, replica: ReplicaId) -> bool {
         self.read().first().is_none_or(|log| log.ranges.contains(&range(replica)))
     }
@@ -130,6 +130,7 @@ impl ChangeLog {
     /// change can proceed.
     pub(in crate::store) fn record(&self, replica: ReplicaId) -> io::Result<()> {
         let range = range(replica);
+        // This also holds if there is no log, because there is then no catalogue to keep valid.
         if self.read().iter().all(|log| log.ranges.contains(&range)) {
             return Ok(());
         }

@@ -20,12 +20,14 @@ impl ExpiryClock {
     pub(super) fn advance(&mut self, now: Now, latest: impl FnOnce() -> u64) -> u64 {
         let last = self.last.replace(now).unwrap_or(now);
         let expected = last.unix_s.saturating_add(now.mono.saturating_sub(last.mono).as_secs());
+        // A forward step adds to the lag, and a backward step takes from it.
         if now.unix_s >= expected.saturating_add(STEP_MIN_S) {
             self.lag_s = self.lag_s.saturating_add(now.unix_s - expected);
             self.until_unix_s = latest();
         } else if now.unix_s.saturating_add(STEP_MIN_S) <= expected {
             self.lag_s = self.lag_s.saturating_sub(expected - now.unix_s);
         }
+        // Once all copies from before the step have expired, the lag protects nothing.
         if now.unix_s.saturating_sub(self.lag_s) > self.until_unix_s {
             self.lag_s = 0;
         }

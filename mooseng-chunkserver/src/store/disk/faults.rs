@@ -44,8 +44,10 @@ impl ChunkDisk {
 
     /// Takes the disk out of service; its contents are no longer trusted.
     pub(in crate::store) fn fail(&self, source: &io::Error) {
-        if !self.failed.swap(true, Ordering::AcqRel) {
+        let had_failed = self.failed.swap(true, Ordering::AcqRel);
+        if !had_failed {
             *self.reason.lock() = source.to_string();
+            // Without its mount marker, the next start assumes that the disk has lost unsynced data.
             if self.check_mounted().is_ok() {
                 // If this fails too, the next start detects the failure (`disk/mount_marker.rs`).
                 drop(self.remove_mount_marker());
@@ -110,6 +112,7 @@ impl ChunkDisk {
         tracing::error!(copy = %replica, disk = %self.root.display(), "found a duplicate copy on this server; moved it aside");
     }
 
+    /// With `is_old`, the files are those of a duplicate, and do not mark the copy as broken at the next start.
     fn move_to_damaged(&self, replica: ReplicaId, is_old: bool) {
         match self.damaged.move_in(replica, &self.layout().paths(replica), is_old) {
             Ok(()) => self.create_log.erase(replica),

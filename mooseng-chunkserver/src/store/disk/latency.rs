@@ -25,7 +25,8 @@ const OVERDUE: Duration = Duration::from_secs(2);
 const IDLE_AFTER: Duration = Duration::from_secs(20);
 /// The most work that is carried over to later probes. A long sync is counted only when it ends.
 const BACKLOG_MAX: Duration = Duration::from_secs(5);
-/// The most time that work excuses on a slow disk, so that fast reads cannot clear a disk that writes slowly.
+/// Other work is subtracted from a probe's time as its *excuse*. On a disk that the leader has found slow, the excuse
+/// is at most this, so that fast reads cannot clear a disk that writes slowly.
 const SLOW_EXCUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The probes of one disk.
@@ -33,7 +34,7 @@ const SLOW_EXCUSE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Latency {
     series: ProbeSeries,
     unfinished: Option<Probe>,
-    /// Its delay so far.
+    /// The delay of the unfinished probe so far.
     delay: Duration,
     /// Whether the leader has found the disk slow.
     pub(crate) is_slow: bool,
@@ -41,7 +42,7 @@ pub(crate) struct Latency {
     last_use: Option<(u64, Duration)>,
     is_idle: bool,
     last_tick: WorkSample,
-    /// The work for which a healthy hard disk might still be busy at that time.
+    /// The work for which a healthy hard disk might still be busy at the time of `last_tick`.
     backlog: Duration,
 }
 
@@ -68,6 +69,7 @@ impl Latency {
         self.backlog = work.saturating_sub(elapsed).min(BACKLOG_MAX);
         self.last_tick = now;
 
+        // If the number of requests has changed, the time of the last use becomes now.
         self.last_use.take_if(|(known, _)| *known != requests);
         let (_, used_at) = *self.last_use.get_or_insert((requests, now.time));
         self.is_idle = now.time >= used_at + IDLE_AFTER && !self.is_slow && self.unfinished.is_none();
@@ -143,6 +145,7 @@ impl ChunkDisk {
         let is_suspect = self.is_slow() || self.meter().is_strained();
         let length = if is_suspect { LARGE_PROBE_BYTES } else { SMALL_PROBE_BYTES };
         let bytes = incompressible_bytes(length, probe.due.time.as_micros() as u64);
+        // `is_transient` takes the disk out of service for any error other than a lack of space or descriptors.
         if !self.failed()
             && let Err(error) = self.meter().follow_up(|| self.write_probe(&bytes))
             && self.is_transient(&error)

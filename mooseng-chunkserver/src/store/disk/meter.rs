@@ -63,7 +63,7 @@ pub(crate) struct Meter {
     /// The part of the calls' time that a healthy hard disk would have needed too.
     work_micros: Counter,
     long_calls: Counter,
-    /// The number of long calls that a probe has followed up.
+    /// The value of `long_calls` when the last latency probe (`latency.rs`) began.
     long_calls_probed: AtomicU64,
 }
 

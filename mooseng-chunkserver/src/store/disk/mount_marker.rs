@@ -14,7 +14,8 @@ use super::ChunkDisk;
 const MARKER_FILE: &str = "mount";
 
 impl ChunkDisk {
-    /// Names the directory too, because a copy of it on the same file system lacks the later writes.
+    /// Returns the content of the marker. `mount` identifies this boot and mount of the file system. The directory's
+    /// inode is added, because a copy of the directory on the same file system lacks the later writes.
     fn marker(&self, mount: &str) -> String {
         let inode = self.disk.inode(self.root());
         match inode {

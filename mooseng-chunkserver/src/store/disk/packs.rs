@@ -116,7 +116,8 @@ impl ChunkDisk {
     /// overwriting and truncating; the other half is left for compaction. May purge the quarantine.
     pub(in crate::store) fn has_space_to_unpack(&self, bytes: u64) -> bool {
         let fits = || self.space().free_bytes().saturating_sub(self.space().reserve() / 2) >= bytes;
-        // A refusal may delete a surplus copy, so it must not rest on an old measurement.
+        // If the answer is no, the caller may delete a surplus copy instead of quarantining it. The space is therefore
+        // measured anew, and the quarantine purged if it still does not suffice.
         if !fits() && self.space().measure().is_ok() && !fits() {
             self.space().ensure(bytes);
         }

@@ -41,7 +41,8 @@ impl DiskSpace<'_> {
                 tracing::info!(disk = %self.disk.root.display(), copies = deleted, "purged expired copies from quarantine");
             }
             // The amount needed is unknown, so purge one step per round in which a request was refused.
-            self.purge_for_space(wanted, self.disk.refused_for_space.swap(false, Ordering::Relaxed))
+            let has_refused = self.disk.refused_for_space.swap(false, Ordering::Relaxed);
+            self.purge_for_space(wanted, has_refused)
         });
         self.check_purge(purged);
     }
@@ -57,7 +58,7 @@ impl DiskSpace<'_> {
         self.disk.refused_for_space.store(true, Ordering::Relaxed);
     }
 
-    /// Purges the quarantine if it lacks `bytes` or inodes, so that quarantined copies never cause a refusal. May
+    /// Purges the quarantine if the disk lacks `bytes` or inodes, so that quarantined copies never cause a refusal. May
     /// block on the disk.
     pub(in crate::store) fn ensure(&self, bytes: u64) {
         if self.counted_bytes() < bytes && !self.disk.failed() {
@@ -71,7 +72,7 @@ impl DiskSpace<'_> {
         let _guard = self.disk.purge_lock.lock();
         let mut deleted = 0;
         for step in 0..PURGE_STEPS {
-            let continues = self.counted_bytes() < wanted || force_step && step == 0;
+            let continues = self.counted_bytes() < wanted || (force_step && step == 0);
             let count = if continues { self.disk.quarantine.delete_first(PURGE_STEP << step)? } else { 0 };
             if count == 0 {
                 break;

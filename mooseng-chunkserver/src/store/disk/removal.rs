@@ -28,7 +28,8 @@ impl ChunkDisk {
 
     /// Closes the disk's own files, and refuses access until it is prepared again.
     pub(in crate::store) fn close(&self) {
-        // The thread that saw the failure may not have got this far.
+        // A failed disk must lose its mount marker, and the thread that saw the failure may not have removed it yet
+        // (`ChunkDisk::fail`).
         if self.state() != DiskState::Removed && self.check_mounted().is_ok() {
             drop(self.remove_mount_marker());
         }

@@ -1,7 +1,8 @@
 //! Finds out why a disk takes no new copies although its file system has free bytes.
 //!
 //! Inode counts explain some cases. The others show only as refused calls: a quota, exhausted metadata space on Btrfs,
-//! or free space on XFS that is too fragmented for new inodes. A refusal starts a trial, which is repeated until it passes.
+//! or free space on XFS that is too fragmented for new inodes. A refusal starts a *trial*, which creates and removes
+//! files like those of a new copy. It is repeated until it passes.
 
 use std::io;
 use std::path::Path;
@@ -101,7 +102,8 @@ impl DiskSpace<'_> {
     pub(super) fn check_refusals(&self) -> io::Result<()> {
         let Some(_guard) = self.disk.limits.trial.try_lock() else { return Ok(()) };
         let refusals = self.disk.meter().refusals.get();
-        // The counts may explain the refusal. If they improve, the trial follows then.
+        // If the counts of bytes and inodes leave no room, they explain the refusal, and the trial waits until they
+        // improve.
         if self.counted_bytes() == 0 || self.disk.limits.refusals_tried.load(Ordering::Relaxed) == refusals {
             return Ok(());
         }

@@ -54,7 +54,9 @@ impl DiskSpace<'_> {
     pub(in crate::store) fn for_placement(&self, disk: usize) -> Option<Space> {
         let total_bytes = self.total_bytes();
         let free = self.free_bytes();
-        let used_bytes = total_bytes.saturating_sub(free.saturating_add(self.disk.quarantine.totals().0));
+        // The quarantine is purged when space runs short, so it does not count as used.
+        let (quarantined_bytes, _) = self.disk.quarantine.totals();
+        let used_bytes = total_bytes.saturating_sub(free.saturating_add(quarantined_bytes));
         let device = self.disk.lock_fingerprint().as_ref().map_or(0, |fingerprint| fingerprint.device);
         self.disk.accepts_new_copies().then(|| Space {
             disk,
@@ -70,7 +72,7 @@ impl DiskSpace<'_> {
         self.free_bytes().saturating_sub(self.reserve())
     }
 
-    /// The reserve of a small disk is a twentieth of it.
+    /// Returns the free bytes that ordinary writes leave untouched: as configured, but at most a twentieth of the disk.
     pub(super) fn reserve(&self) -> u64 {
         self.disk.reserve_bytes.min(self.total_bytes() / 20)
     }

@@ -23,7 +23,8 @@ impl ChunkDisk {
                 self.create_log.erase(replica);
                 continue;
             }
-            // No power cut has removed this file, and it may have held synced data. An empty one would read as zeros.
+            // If the names were durable, no power cut has removed the data file. It may have held synced data, which
+            // would read as zeros from an empty one, so it is not recreated.
             let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
             if self.create_log.was_named(replica)
                 && self.disk.open(&self.layout().data_path(replica), OpenMode::Read).is_err_and(is_missing)
@@ -33,7 +34,8 @@ impl ChunkDisk {
             }
             for path in [self.layout().data_path(replica), self.layout().meta_path(replica)] {
                 match self.disk.open(&path, OpenMode::CreateNew) {
-                    // A broken copy tells the writer of the loss too, and the disk's other copies stay in service.
+                    // The writer learns of the loss from a broken copy too, and the disk's other copies stay in
+                    // service.
                     Err(error) if is_full(&error) => self.damaged().mark(replica),
                     Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                     _ => {}
@@ -76,6 +78,7 @@ impl ChunkDisk {
         file: &dyn DiskFile,
         sector: &mut [u8; HEADER_SIZE],
     ) -> io::Result<Result<Header, String>> {
+        // If the copy has a create-intent record, this dirty header stands in for one that is missing or incomplete.
         let logged = self.create_log.version(replica).map(|version| Header {
             part: replica,
             version,

@@ -1,4 +1,7 @@
 //! Appends records to the active container, and creates and seals containers.
+//!
+//! A *record* is one packed copy. Its *receipt* is a short entry that is written after the record's sync, and so proves
+//! to the next start that the record was complete. A full container is *sealed* with an index of its records.
 
 use std::io;
 
@@ -30,8 +33,9 @@ impl Packs {
         self.appends.commit(copies, |copies| self.store(&mut *self.writer()?, &copies, false))
     }
 
-    /// Appends `copies` and then deletes the records that they replace. With `sync_receipts`, a copy with a wrong
-    /// checksum is not taken for a torn one after a power cut.
+    /// Appends `copies` and then deletes the records that they replace. With `sync_receipts`, the receipts are durable
+    /// too, so that after a power cut a copy with a wrong checksum counts as damaged instead of being discarded as
+    /// torn.
     pub(super) fn store(
         &self,
         writer: &mut Writer,
@@ -69,6 +73,7 @@ impl Packs {
             let length = copy.data.len() as u32;
             let entry = Entry { chunk: copy.chunk, version: copy.version, length, offset, slot };
             end = entry.end();
+            // An empty container takes one record of any size, or `store` would never end.
             (slot == 0 || end <= self.limits.container_bytes).then_some(entry)
         };
         copies.iter().zip(active.slots..SLOTS_MAX).map_while(place).collect()

@@ -34,7 +34,7 @@ impl Packs {
         })
     }
 
-    /// Makes all deletions in the table durable.
+    /// Makes all deletions in the table durable. `writer.unsaved` lists the containers that have any.
     pub(super) fn save_deletions(&self, writer: &mut Writer) -> io::Result<()> {
         writer.check_running()?;
         let mut empty = Vec::new();

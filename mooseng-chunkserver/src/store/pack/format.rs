@@ -1,4 +1,8 @@
 //! The encoding of a container's name, head and entries. `docs/formats/container.md` gives the layout.
+//!
+//! A container begins with two copies of its *head*, which has a bitmap of the deleted records. A *record* is one
+//! packed copy: an *entry* that describes it, the table of its checksums, and its data. The entry is repeated as a
+//! *receipt* after the record is synced, and in the *index* that ends a full container.
 
 use std::fmt;
 
@@ -125,6 +129,7 @@ impl Head {
     /// Merges the valid sectors of the copies in `bytes`.
     pub(super) fn decode(name: Name, cluster: ClusterId, bytes: &[u8]) -> Result<Self, Unusable> {
         let (heads, _) = bytes.as_chunks::<HEAD_SIZE>();
+        // Sector 0 has the format and the cluster, and the bitmap follows. This yields the intact copies of one sector.
         let valid = |index: usize| {
             let copies = heads.iter().map(move |copy| &copy[index * SECTOR..][..SECTOR]);
             copies.filter(move |sector| name.has_signed(sector, (index * SECTOR) as u64))

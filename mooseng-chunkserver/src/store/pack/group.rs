@@ -38,6 +38,8 @@ impl<T> Group<T> {
         state.waiting.extend(items);
         let result = Arc::clone(&state.result);
         self.finished.wait_while(&mut state, |state| state.running && result.get().is_none());
+        // Another thread has applied these items with its own. Otherwise this thread applies all that wait, and later
+        // arrivals get a new result.
         if let Some(result) = result.get() {
             return duplicate(result);
         }

@@ -1,5 +1,5 @@
-//! Loads the containers at startup, from their indexes or by scanning them. Everything that it lists or omits is
-//! durably so, even if the last process was killed before a sync.
+//! Loads the containers at startup, from their indexes or by scanning them; `format.rs` defines their parts. Whether a
+//! copy is loaded or left out, the outcome is made durable, even if the last process was killed before a sync.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,8 +52,8 @@ impl Packs {
         };
         let mut names: Vec<_> =
             paths.iter().filter_map(|path| Name::parse(path.file_name()?.to_str()?)).collect();
-        // Of two records of a chunk, the later one replaces the earlier. Of two containers with one number, the one
-        // that this disk has created is loaded.
+        // The oldest container is loaded first, so that the later of two records of a chunk replaces the earlier. Of
+        // two containers with one number, the one that this disk has created sorts first, and only that is loaded.
         names.sort_unstable_by_key(|name| {
             (name.number, *name != Name::new(name.number, self.seed), name.salt)
         });
@@ -130,6 +130,7 @@ impl Packs {
             None => self.rebuild(writer, &*file, name, length, &mut deleted)?,
         };
         entries.retain(|entry| !deleted.contains(entry.slot));
+        // A container without live records is left to `save_deletions`, which removes it.
         if entries.is_empty() {
             writer.unsaved.insert(name.number);
         } else {
@@ -164,6 +165,7 @@ impl Packs {
         deleted: &mut Bitmap,
     ) -> Result<Vec<Entry>, LoadError> {
         let (entries, synced_end) = scan(file, name, length).map_err(LoadError::of_read)?;
+        // Only the records after the last receipt can be torn.
         for entry in entries.iter().filter(|entry| entry.end() > synced_end) {
             let is_whole = entry.end() <= length && rewrite_if_intact(file, *entry)?;
             if !is_whole && !deleted.contains(entry.slot) {
@@ -178,7 +180,7 @@ impl Packs {
 }
 
 /// Verifies a record and writes it again: after a failed sync, the page cache may hold data that the disk lacks and
-/// that no later sync would write.
+/// that no later sync would write. Returns whether the record is intact.
 fn rewrite_if_intact(file: &dyn DiskFile, entry: Entry) -> Result<bool, LoadError> {
     let mut record = vec![0; ENTRY_SIZE + entry.body_length()];
     file.read_exact_at(&mut record, entry.offset.into()).map_err(LoadError::of_read)?;

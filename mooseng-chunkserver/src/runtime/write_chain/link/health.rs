@@ -15,7 +15,8 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
 const SLOW_BYTES_MAX: u64 = 1 << 20;
 /// A connection for bulk data is closed this long after its last use.
 const BULK_IDLE_MAX: Duration = Duration::from_secs(10);
-/// A request holds the lock of the first connection for less than this, unless it opens that.
+/// How long to wait for the lock of a link's first connection. A request holds it for less, unless it is opening that
+/// connection.
 const FIRST_WAIT: Duration = Duration::from_millis(1);
 /// A link is kept for this long after its last use.
 const KEEP_WARM: Duration = Duration::from_secs(600);
@@ -35,6 +36,7 @@ impl Link {
         });
         let now = Duration::from_millis(now_ms);
         let mut has_report = false;
+        // Whether data is backlogged on some connection, and still moving.
         let mut is_crossing = false;
         let mut moved_bytes = 0;
         for connection in self.connections() {
@@ -109,6 +111,7 @@ impl Link {
         } else {
             return None;
         };
+        // This claims the one task that a link may run at a time.
         if self.has_task.swap(true, Ordering::AcqRel) { None } else { Some(task) }
     }
 
@@ -148,6 +151,7 @@ impl Link {
                     connection.mux.close();
                 }
             }
+            // The server is not known to be dead, or has replied to a request meanwhile. The next probe waits anew.
             _ => state.last_reply_ms = self.dialer.now_ms(),
         }
     }
