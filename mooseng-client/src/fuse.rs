@@ -62,8 +62,9 @@ use crate::runtime::recording::Trace;
 #[derive(Debug)]
 pub(crate) struct Router {
     pub(crate) namespace: Arc<Namespace>,
-    /// As it was when it was mounted; see [`Router::current_root`].
+    /// The root directory as it was at mount time; see [`Router::current_root`].
     pub(crate) root: Root,
+    /// The raw id of the cell that serves the root directory at present.
     pub(crate) cell_of_root: AtomicU16,
     /// See [`Root::junction_to_follow`].
     pub(crate) junction_of_root: Option<u32>,
@@ -79,7 +80,7 @@ pub(crate) struct Router {
     pub(crate) trace: Arc<Trace>,
     pub(crate) unreported: Arc<Unreported>,
     features: OnceLock<Features>,
-    /// What the kernel has offered.
+    /// The protocol version and the capabilities that the kernel has offered in its `INIT` request.
     pub(crate) offer: OnceLock<Protocol>,
     pub(crate) succession: Arc<Succession>,
     pub(crate) cells: Cells<FuseFs>,
@@ -176,7 +177,8 @@ impl FuseFs {
             call.fail(error);
         }
         if call.is_abandoned() {
-            // The kernel considers the change failed, and the masters send no invalidation for a client's own change.
+            // The kernel got an error for the abandoned request, but the change may have been made. The masters send no
+            // invalidation for a client's own change, so the mount drops its caches and the kernel's here.
             self.client.meta_cache.enter().new_epoch();
             for object in request.objects {
                 self.kernel.invalidate_own_change(object);

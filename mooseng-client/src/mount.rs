@@ -95,7 +95,7 @@ fn work(args: &Args, channel: i32) -> anyhow::Result<ExitCode> {
     {
         rustix::thread::set_name(&CString::new(name.trim_ascii_end())?)?;
     }
-    // `pkill` sends the supervisor's signal for an upgrade to both.
+    // `SIGUSR2` asks the supervisor for an upgrade. `pkill` sends it to the worker too, which must survive it.
     signal_hook::flag::register(signal_hook::consts::SIGUSR2, Arc::default())?;
     let (message, files) = supervisor.receive().context("the supervisor has ended")?;
     if message.kind() == Kind::Mount {
@@ -122,7 +122,7 @@ fn mount_and_serve(args: &Args, supervisor: Option<&Arc<Channel>>) -> ExitCode {
     let detach = settings.detach;
     match serve(settings, key, supervisor) {
         Ok(()) => ExitCode::SUCCESS,
-        // `mooseng mount` has an exit code for it.
+        // `mooseng mount`, which passes `--detach`, has an exit code of its own for a missing leader.
         Err(error) if detach && error.is::<NoLeader>() => report_error(&error, 3),
         Err(error) => report_error(&error, 1),
     }

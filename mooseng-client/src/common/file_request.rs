@@ -132,14 +132,17 @@ impl FileRequest {
 
     /// Makes a change, and returns the reply of the dry run that precedes it.
     pub fn apply<R: prost::Message + Default>(&self, path: &Path) -> Result<R, FileRequestError> {
-        // This also keeps an old daemon from storing the attribute.
+        // An old daemon fails the dry run, so it never gets the write, which it would store as an ordinary attribute.
         let reply = self.ask(path)?;
         rustix::fs::lsetxattr(path, self.attribute(), &[], XattrFlags::empty())?;
         Ok(reply)
     }
 
-    /// Leaves a message with the mount, for [`Self::ask`]. The kernel locks the directory during this call, so the mount
-    /// must not wait for the masters in it. An older daemon would store the attribute: first ask it for something newer.
+    /// Leaves a message with the mount, which a later [`Self::ask`] sends to the masters. Two calls are needed because
+    /// the kernel locks the directory during this one, so the mount must not wait for the masters in it.
+    ///
+    /// An older daemon would store the message as an ordinary attribute. The caller must therefore first `ask` for
+    /// something that such a daemon lacks.
     pub fn offer(&self, path: &Path, message: &impl prost::Message) -> Result<(), FileRequestError> {
         Ok(retry_on_intr(|| {
             rustix::fs::lsetxattr(path, self.attribute(), &message.encode_to_vec(), XattrFlags::empty())
@@ -162,6 +165,7 @@ impl FileRequest {
             Self::JobSource(token) => format!("{PREFIX}job-source.{token}"),
             Self::Job(token) => format!("{PREFIX}job.{token}"),
             Self::History { from, since_ns, path } => {
+                // The attribute's name gets, in hex, as many whole leading names of the path as fit into `PATH_MAX`.
                 let ends = (0..=PATH_MAX).filter(|at| *at == path.len() || path.get(*at) == Some(&b'/'));
                 let start = &path[..ends.max().unwrap_or(0)];
                 let name = start

@@ -71,8 +71,9 @@ pub(crate) fn file_attr(attr: &Attributes) -> FileAttr {
     }
 }
 
-/// Returns the generation for the kernel, which treats an inode whose generation changes as another object. That of
-/// a cell's root must be known without the cell, and cell ids are never reused.
+/// Returns the generation for the kernel, which treats an inode whose generation changes as another object. The
+/// generation of a cell's root must be known without asking the cell, so it is always 0. That is safe because cell ids
+/// are never reused.
 pub(crate) fn generation(attr: &Attributes) -> Generation {
     Generation(if is_cell_root(attr.inode) { 0 } else { attr.generation })
 }

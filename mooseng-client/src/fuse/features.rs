@@ -72,13 +72,16 @@ impl Features {
             features.drops_privileges |= granted && capability == InitFlags::FUSE_HANDLE_KILLPRIV_V2;
             features.passes_syncfs |= granted && capability == InitFlags::FUSE_HAS_SYNCFS;
         }
-        // The mount clears the set-group-ID bit itself, and an earlier release could not take such a connection over.
+        // With this flag, `SETXATTR` says when to clear the set-group-ID bit. The mount decides that itself, and an
+        // earlier release could not take over a connection that has the flag.
         config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
-        // Only a handle that bypasses the cache can refuse a write beyond a quota, and programs must be able to map it.
+        // The write-back cache needs `direct_maps`: only a handle that bypasses the cache can refuse a write beyond a
+        // quota, and programs must be able to map such a handle.
         features.writes_back = options.config.exclusive
             && features.direct_maps
             && config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE).is_ok();
-        // This flag implies `default_permissions`.
+        // `FUSE_POSIX_ACL` implies `default_permissions`, so it is requested only if the kernel is to check
+        // permissions.
         let acl_checks = if kernel_checks { InitFlags::FUSE_POSIX_ACL } else { InitFlags::empty() };
         features.checks_acls =
             options.acl && config.add_capabilities(acl_checks | InitFlags::FUSE_DONT_MASK).is_ok();

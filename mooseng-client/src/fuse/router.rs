@@ -89,8 +89,8 @@ impl Router {
     }
 
     /// Sets the FUSE device, and connects all present and future clients to the kernel's cache. Called once, before
-    /// requests are read from `source`, which may be a clone of the device. A notification that waits in the kernel would
-    /// keep a clone open after the death of this process.
+    /// requests are read from `source`, which may be a clone of the device. Notifications go to `device` instead,
+    /// because one that waits in the kernel would keep the clone open after the death of this process.
     pub(crate) fn connect(
         self: &Arc<Self>,
         device: BorrowedFd<'_>,
@@ -262,6 +262,8 @@ impl Router {
         });
     }
 
+    /// Runs `handler` with the state of the request's cell, which is opened if necessary. A query first waits for a
+    /// lagging mirror, and a change is refused if its program has lost a lock.
     pub(crate) fn in_cell<R: Reply>(
         &self,
         request: &Request,
@@ -282,6 +284,7 @@ impl Router {
                 Err(error) => return call.fail(error),
             },
         };
+        // The kernel repeats an open that an earlier process made but never answered, so that handle is closed first.
         if let Some(handle) = self.succession.undelivered_handle(request.id) {
             fs.undo_open(handle.inode, FileHandle(handle.number), OpenFlags(handle.flags));
         }

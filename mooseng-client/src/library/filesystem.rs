@@ -68,7 +68,7 @@ use crate::runtime::throttle::Payer;
 #[derive(Debug, Clone)]
 pub struct FileSystem {
     connection: Arc<Connection>,
-    /// `None` in the views of workers.
+    /// Dropping the last owner closes the connection. It is `None` in the views that worker threads use.
     _owner: Option<Arc<Owner>>,
     credentials: Credentials,
     subtree: Option<Subtree>,

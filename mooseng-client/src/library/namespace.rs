@@ -111,7 +111,8 @@ impl Namespace {
         if !self.map().has_cells() {
             match self.open(CellId::ROOT, START_TIMEOUT) {
                 Ok(_) => {}
-                // The master that answered first may be behind, or the masters have started meanwhile.
+                // The map showed no cells, but its master may be behind, or the masters have started meanwhile. If a
+                // new map has cells, the namespace can start without the root cell.
                 Err(ClientError::GaveUp { .. }) if self.reader.refresh(CellMap::has_cells)? => {}
                 Err(error) => return Err(error),
             }
@@ -177,6 +178,7 @@ impl Namespace {
 
     pub(crate) fn cell_behind(&self, attr: &Attributes) -> Result<Option<CellId>> {
         if !attr.flags().has(InodeFlags::JUNCTION) {
+            // A pinned directory leads to a junction. If the map lacks it, the map is outdated and is read again.
             if attr.flags().has(InodeFlags::PINNED) && self.map().directory(attr.inode).is_none() {
                 self.watcher.wake();
             }
@@ -235,7 +237,7 @@ fn in_parallel(clients: &[Arc<Client>], call: fn(&Arc<Client>) -> Result<()>) ->
         return call(only);
     }
     let token = &interrupt::current();
-    // The caller waits, so the FUSE layer must replace its thread.
+    // The caller is about to block, so a mount must let another thread read the kernel's requests.
     mooseng_env::waits::begin();
     std::thread::scope(|scope| {
         let start = |client| {
@@ -243,6 +245,7 @@ fn in_parallel(clients: &[Arc<Client>], call: fn(&Arc<Client>) -> Result<()>) ->
             (client, thread.spawn_scoped(scope, move || token.run(|| call(client))))
         };
         let mut outcome = Ok(());
+        // `collect` starts all threads before the first is joined. If one cannot start, its call runs here.
         for (client, thread) in clients.iter().map(start).collect::<Vec<_>>() {
             let result = match thread {
                 Ok(thread) => thread

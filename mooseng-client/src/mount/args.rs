@@ -85,7 +85,7 @@ impl Args {
         let config = &mut client.config;
         options.apply_flags(config);
         if client.backup {
-            // An old program must not run with its privileges.
+            // A backup may hold an old set-user-ID program, which must not run with its privileges.
             config.read_only = true;
             config.options.retain(|flag| *flag != MountFlag::Suid);
         }
@@ -113,7 +113,7 @@ impl Args {
     }
 }
 
-/// Loads the settings. An error names the file only if the file is at fault.
+/// Loads the settings. If the file loads without the overrides, they are at fault, and the error omits the file's name.
 fn load(file: Option<&Path>, overrides: &[(String, String)]) -> Result<ClientOptions, ConfigError> {
     ClientOptions::load(file, overrides).map_err(|error| match error {
         ConfigError::InFile { error, .. } if ClientOptions::load(file, &[]).is_ok() => *error,

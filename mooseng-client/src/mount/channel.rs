@@ -120,7 +120,8 @@ impl Channel {
                 &mut ancillary,
                 RecvFlags::CMSG_CLOEXEC,
             ) {
-                // A peer that ends with unread messages causes one reset, ahead of its own last messages.
+                // A peer that ends with unread messages causes one reset, ahead of its own last messages, so the read
+                // is repeated.
                 Err(rustix::io::Errno::INTR | rustix::io::Errno::CONNRESET) => {}
                 received => break received.ok().filter(|message| message.bytes > 0)?.bytes,
             }

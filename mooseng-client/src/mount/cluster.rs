@@ -53,7 +53,7 @@ impl Target {
 
     fn find_root(&self, namespace: &Namespace) -> Result<Mounted> {
         let mounted = Mounted::new(namespace, Root(self.source.resolve(namespace)?));
-        // The callers' permissions would not be checked.
+        // With that option the kernel may be set up to check no permissions, which only such an export allows.
         ensure!(
             !(self.expects_all_squash && mounted.kernel_checks),
             "the option x-all-squash needs an export that squashes all users; remove the option"

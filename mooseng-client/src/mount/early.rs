@@ -16,8 +16,8 @@ use super::{RECONNECT_PAUSE, kernel, stop};
 use crate::ClientError;
 use crate::fuse::succession::{Negotiator, Protocol, StartupServer};
 
-/// How long the caller waits for a cluster that is up, and so for the error of a wrong key or directory. After that, only
-/// the log and the programs' calls can report one.
+/// How long the mount command waits for the cluster, so that it can report a wrong key or directory itself. After that,
+/// only the log and the programs' calls can report such an error.
 const CALLER_WAIT: Duration = Duration::from_secs(3);
 /// The pause after the masters have refused the mount. They log each attempt.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
@@ -108,18 +108,18 @@ impl EarlyMount {
     /// Keeps programs waiting until the cluster is reached. Returns `None` if the mount has ended before.
     pub(super) fn wait(&self, target: &Target, search: &Search) -> Result<Option<ConnectedCluster>> {
         let clock = SystemClock::default();
-        let mut room = StartupServer::new(self.device.as_fd(), &target.options)?;
+        let mut server = StartupServer::new(self.device.as_fd(), &target.options)?;
         let mut last_refusal = None;
         let mut next_log = Duration::ZERO;
         while !self.is_signalled() {
             let now = clock.monotonic();
-            if room.step(now).is_err() {
+            if server.step(now).is_err() {
                 tracing::info!("unmounted before the cluster was reached");
                 return Ok(None);
             }
             let error = match search.outcomes.try_recv() {
                 Ok(Ok(reached)) => {
-                    room.release(self.protocol)?;
+                    server.release(self.protocol)?;
                     return Ok(Some(reached));
                 }
                 Ok(Err(error)) => error,
@@ -127,7 +127,7 @@ impl EarlyMount {
             };
             // The mount stays after a refusal, because programs would write into the bare mount point.
             let refusal = refusal(&error);
-            room.set_refusal(refusal);
+            server.set_refusal(refusal);
             if refusal != last_refusal || now >= next_log {
                 match refusal {
                     Some(_) => tracing::error!("{error:#}; calls on the mount fail until that is corrected"),

@@ -21,7 +21,8 @@ pub(super) fn protect_process() {
     become_io_flusher();
 }
 
-/// Keeps the kernel from making this thread wait for write-back, which may be its own work.
+/// Keeps the kernel from making this thread wait for write-back when it allocates memory. The thread may be the one
+/// that has to do that write-back.
 #[expect(unsafe_code, reason = "no library offers this request")]
 fn become_io_flusher() {
     // SAFETY: the request takes only numbers.

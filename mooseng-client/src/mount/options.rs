@@ -78,7 +78,9 @@ impl Options {
             ("exec" | "noexec", None) => self.flags.push((MountFlag::NoExec, key == "noexec")),
             ("atime" | "relatime" | "noatime", None) => {
                 self.flags.push((MountFlag::NoAtime, key == "noatime"));
-                self.relatime = (key != "atime").then_some(key == "relatime").or(self.relatime);
+                if key != "atime" {
+                    self.relatime = Some(key == "relatime");
+                }
             }
             ("noacl", None) => self.set("acl", Some("false"))?,
             ("nointr", None) => self.set("intr", Some("false"))?,

@@ -22,7 +22,7 @@ pub(super) fn check(path: &Path) -> anyhow::Result<PathBuf> {
     if !Path::new("/dev/fuse").exists() {
         bail!("/dev/fuse is missing: load the module (modprobe fuse), or give the container the device");
     }
-    let publish = path.display();
+    let shown = path.display();
     // The other checks would wait as long as a running mount waits for its cluster.
     if let Some((source, _)) = control::mount_source(path)
         && control::is_served(path)
@@ -31,18 +31,18 @@ pub(super) fn check(path: &Path) -> anyhow::Result<PathBuf> {
     }
     if is_dead_mount(path) {
         if !rustix::process::geteuid().is_root() {
-            bail!("{publish} is the mount of a process that is gone: run fusermount3 -u {publish}");
+            bail!("{shown} is the mount of a process that is gone: run fusermount3 -u {shown}");
         }
         unmount(path, UnmountFlags::DETACH)
-            .with_context(|| format!("{publish} is a dead mount; run fusermount3 -u {publish}"))?;
-        tracing::warn!(mount_point = %publish, "detached a dead mount");
+            .with_context(|| format!("{shown} is a dead mount; run fusermount3 -u {shown}"))?;
+        tracing::warn!(mount_point = %shown, "detached a dead mount");
     }
     let metadata = fs::metadata(path)
-        .with_context(|| format!("{publish} cannot be used; create it (mkdir -p {publish})"))?;
+        .with_context(|| format!("{shown} cannot be used; create it (mkdir -p {shown})"))?;
     if !metadata.is_dir() {
-        bail!("{publish} is not a directory: name one to mount at");
+        bail!("{shown} is not a directory: name one to mount at");
     }
-    let resolved = path.canonicalize().with_context(|| format!("resolve {publish}"))?;
+    let resolved = path.canonicalize().with_context(|| format!("resolve {shown}"))?;
     if let Some(entry) = mount_table::at(&resolved).filter(|entry| !entry.is_automount) {
         return Err(in_use(path, &entry.source));
     }
@@ -69,8 +69,8 @@ fn in_use(path: &Path, source: &OsStr) -> anyhow::Error {
 
 /// Whether the path is a mount whose daemon has died.
 pub fn is_dead_mount(path: &Path) -> bool {
-    // stat(2) would be served from the kernel's cache for a second after the daemon has died. A request in flight at
-    // that moment fails with ECONNABORTED, later ones with ENOTCONN.
+    // This uses statfs(2), because stat(2) would be served from the kernel's cache for a second after the daemon has
+    // died. A request in flight at that moment fails with ECONNABORTED, later ones with ENOTCONN.
     matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED))
 }
 
@@ -84,7 +84,7 @@ fn has_fusermount() -> bool {
 
 /// Adds advice to the error of a failed mount.
 pub(super) fn explain(path: &Path, error: &io::Error, wants_allow_other: bool) -> anyhow::Error {
-    let publish = path.display();
+    let shown = path.display();
     let advice = match error.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) if wants_allow_other => {
             "; allow_other needs the line user_allow_other in /etc/fuse.conf"
@@ -93,7 +93,7 @@ pub(super) fn explain(path: &Path, error: &io::Error, wants_allow_other: bool) -
         _ if wants_allow_other => "; is user_allow_other in /etc/fuse.conf?",
         _ => "",
     };
-    anyhow!("mount at {publish}: {error}{advice}")
+    anyhow!("mount at {shown}: {error}{advice}")
 }
 
 /// Raises the read-ahead of a kernel that splits long reads. This needs root and is optional.

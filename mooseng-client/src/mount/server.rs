@@ -128,9 +128,10 @@ fn follow_supervisor(supervisor: &Channel, router: &Arc<Router>) {
             Kind::HandOver => match router.pause() {
                 Ok(()) => {
                     supervisor.send_text(Kind::HandedOver, "");
-                    // The kernel fails a request whose reader is killed, so the supervisor kills a stopped process.
+                    // The kernel fails a request whose reader is killed while copying it. This process therefore stops
+                    // itself, which lets the copies finish, and the supervisor then kills it.
                     kill_process(getpid(), Signal::STOP).ok();
-                    // The signal may reach this thread last.
+                    // The stop may reach this thread last, so it waits here instead of going on to the kill below.
                     while supervisor.receive().is_some() {}
                     break;
                 }

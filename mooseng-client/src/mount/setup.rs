@@ -58,11 +58,12 @@ impl Setup {
         protocol: Protocol,
     ) -> Result<Self> {
         let mut options = options.clone();
-        // TOML cannot hold every path.
+        // TOML holds only UTF-8. The mount point has a field of its own, and a successor never reads the key file.
         options.config.mount_point = "/".into();
         options.config.client_key_file = options.config.client_key_file.to_string_lossy().into_owned().into();
         options.ca_file = std::path::absolute(&options.ca_file).unwrap_or_default();
         let settings = config::show(&options);
+        // If `show` fails, it returns a comment with the reason.
         ensure!(!settings.starts_with('#'), "{}", settings.trim_matches(['#', ' ', '\n']));
         Ok(Self {
             format: FORMAT,

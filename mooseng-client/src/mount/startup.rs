@@ -1,4 +1,5 @@
-//! The first process of a mount, from the kernel's mount to serving it. It releases the caller once that mount exists.
+//! The first process of a mount, from the kernel's mount to serving it. Once that mount exists, it lets the *caller*,
+//! the command that has started it, return.
 
 use std::fs::File;
 use std::io;
@@ -137,6 +138,7 @@ impl<'a> Startup<'a> {
 
     /// Leaves the caller's terminal, and switches to the log.
     fn leave_caller(&self) -> io::Result<()> {
+        // Only an unsupervised daemon reports its success to the caller itself.
         let leave = if self.supervisor.is_some() { background::leave_caller } else { background::detach };
         let detached = if self.detach { leave() } else { Ok(()) };
         if let Some(log) = &self.log {

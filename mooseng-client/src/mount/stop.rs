@@ -80,6 +80,7 @@ struct Deadline {
 }
 
 impl Deadline {
+    /// Records a signal. The first one starts `timeout`; a later, separate one leaves at most `LAST_CHANCE`.
     fn signalled(&mut self, now: Duration, timeout: Option<Duration>) {
         let first = *self.first_signal.get_or_insert(now);
         let remaining = if now >= first + SAME_SIGNAL { Some(LAST_CHANCE) } else { timeout };
@@ -88,6 +89,7 @@ impl Deadline {
         }
     }
 
+    /// Brings the deadline forward to `at`, unless it is earlier already.
     fn limit(&mut self, at: Duration) {
         self.at = Some(self.at.map_or(at, |earlier| earlier.min(at)));
     }
@@ -109,6 +111,7 @@ impl Mount {
         let mount = Arc::new(self);
         let clock = mount.namespace.clock();
         let (disconnected, connection) = sync_channel(1);
+        // The thread that runs the steps takes these two ends. It starts after the first event.
         let mut unstarted = Some((events, connection));
         let mut deadline = Deadline::default();
         let mut served = Ok(());
@@ -135,6 +138,7 @@ impl Mount {
                 Ok(Event::Closed(closed)) => {
                     return saved.unwrap_or(Ok(())).and(closed.context(NOT_SAVED)).and(served);
                 }
+                // The deadline has passed.
                 Err(_) => return saved.unwrap_or_else(|| mount.give_up()).and(served),
             }
             if let Some((events, connection)) = unstarted.take() {
@@ -144,6 +148,7 @@ impl Mount {
                 }
                 mount.calls.enter(Phase::ReadOnly);
                 let mount = Arc::clone(&mount);
+                // Without a signal, the first event was the unmount.
                 let is_mounted = deadline.first_signal.is_some();
                 threads.spawn("stop", move || {
                     // The receiver is gone if the deadline has passed.
@@ -182,6 +187,8 @@ impl Mount {
         }
     }
 
+    /// Detaches the mount point if it `is_mounted`, and saves all accepted data. `connection` receives a message when
+    /// the kernel closes the connection.
     fn save(&self, is_mounted: bool, connection: &Receiver<()>) -> Result<()> {
         let mut collected = Ok(());
         if is_mounted {
@@ -226,6 +233,7 @@ impl Mount {
     fn give_up(&self) -> Result<()> {
         self.calls.enter(Phase::Stopped);
         // A thread that is invalidating pages waits in the kernel for replies, and would keep the process from exiting.
+        // The invalidations therefore get a short time to end.
         let clock = self.namespace.clock();
         let deadline = clock.monotonic() + LAST_CHANCE;
         for (client, files) in self.open_files() {

@@ -18,15 +18,18 @@ pub struct Tracer {
 impl Tracer {
     /// Watches the mount that holds `path`.
     pub fn new(path: &Path) -> Result<Self, ControlError> {
-        Ok(Self { point: locate(path)?.1 })
+        let (_, point) = locate(path)?;
+        Ok(Self { point })
     }
 
-    /// Returns a `TracePage` from a call on. The mount records calls for as long as it is asked every few seconds.
+    /// Returns the `TracePage` of a recording that begins at call number `from`. The mount records calls for as long as
+    /// it is asked every few seconds.
     pub fn page<R: prost::Message + Default>(&self, recording: u64, from: u64) -> Result<R, ControlError> {
         let name = format!("{TRACE}{recording}.{from}");
         let mut value = vec![0; VALUE_MAX];
         let length = match retry_on_intr(|| rustix::fs::getxattr(&self.point, &name, &mut value[..])) {
             Err(Errno::NODATA | Errno::OPNOTSUPP) => {
+                // Either the file system has been unmounted, which `locate` reports, or its daemon cannot trace.
                 return Err(locate(&self.point).err().unwrap_or(ControlError::Unsupported));
             }
             other => other?,

@@ -3,6 +3,10 @@
 //! An entry is valid either under a read lease, until the masters invalidate it (docs/design/leases.md), or for the
 //! kernel's cache timeout, counted from the request. No entry is valid if this client has changed the object since the
 //! request, so all programs on the mount see a local change at once.
+//!
+//! A *stamp* is a value of the client's counter of requests and changes, and orders them. An *epoch* is a generation of
+//! the read leases: starting a new one gives them all up. A *kernel lease* is the kernel's right to cache, which the
+//! mount derives from a read lease.
 
 mod acls;
 mod changes;
@@ -53,6 +57,7 @@ struct Until(u64);
 impl Until {
     /// Valid as long as the read lease on the object.
     const LEASE: Self = Self(u64::MAX);
+    /// Never valid.
     const NEVER: Self = Self(0);
 
     fn at(time: Duration) -> Self {
@@ -87,6 +92,7 @@ struct Object {
 /// The cached entries of a directory.
 #[derive(Debug, Default)]
 struct Directory {
+    /// `None` is a name that does not exist, or, with `Until::NEVER`, one whose target is unknown.
     names: HashMap<Box<[u8]>, CacheEntry<Option<InodeId>>>,
     /// How much of the listing is cached under the read lease.
     listed: Listed,
@@ -121,8 +127,9 @@ pub struct MetaCache {
     changes: Changes,
     /// Incremented when all read leases are given up.
     epoch: u64,
-    /// The stamp at which the masters accepted the epoch; later requests are covered by it.
+    /// The stamp at which the masters accepted the epoch; `None` until then. Only later requests get read leases.
     since: Option<u64>,
+    /// When the read leases expire, unless they are renewed.
     until: Duration,
     /// Whether the cache was used since the last renewal.
     used: bool,
@@ -202,6 +209,7 @@ impl MetaCache {
                 self.until = self.until.max(sent + term);
                 false
             }
+            // A term of zero means that the masters do not renew this epoch's leases.
             Some(_) => {
                 self.new_epoch();
                 true
@@ -367,7 +375,8 @@ impl MetaCache {
                 directory.listed = Listed::Unknown;
                 return;
             }
-            // The kernel has cached what it moved there, which may need invalidating.
+            // The kernel has cached the object that it moved to this name. The name is therefore kept, as an entry that
+            // is never valid, so that it can be invalidated in the kernel.
             Target::Somewhere => {
                 directory.listed = Listed::Unknown;
                 (None, Until::NEVER)
@@ -447,7 +456,7 @@ impl Validate for MetaCache {
             "{entries} entries are cached, but {} counted",
             self.entry_count
         );
-        // The kernel keeps an uncounted lease beyond the end of the epoch.
+        // If the count missed a kernel lease, `end` could leave it in the kernel beyond the end of the epoch.
         let leases = self.objects.values().filter(|object| !object.kernel_leased_at.is_zero()).count();
         invariant!(
             leases == self.kernel_leases,

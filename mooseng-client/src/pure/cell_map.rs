@@ -125,6 +125,7 @@ impl CellMap {
     pub fn cell_for(&self, junction: u32, region: &str) -> Option<CellId> {
         self.junctions.get(&junction)?.primary.or_else(|| {
             let attached = self.cells.iter().filter(|(_, cell)| cell.junction == junction);
+            // `false` sorts first, so a cell in the region is preferred.
             attached.min_by_key(|(_, cell)| cell.region != region).map(|(id, _)| *id)
         })
     }

@@ -151,7 +151,8 @@ pub struct File {
     losses: Losses,
     /// A content change (commit, inline write or resize) is in flight to the masters. Only one runs at a time.
     changing: bool,
-    /// The change is an inline or packed write, which the masters refuse while any client has a lease on chunk 0.
+    /// The change in flight is an inline or packed write, which the masters refuse while any client has a lease on
+    /// chunk 0.
     writing_inline: bool,
     /// The change releases leases. Another client may change their chunks before its reply has arrived.
     releasing: bool,
@@ -159,6 +160,7 @@ pub struct File {
     resizing: bool,
     /// Attributes received during a local change that may explain them, with their request and reply stamps.
     deferred_reply: Option<(Attributes, u64, u64)>,
+    /// The number of the last append whose offset the masters choose; the key in `placed`.
     appends: u64,
     /// Offsets that the masters assigned to appends, until their callers collect them.
     placed: BTreeMap<u64, u64>,
@@ -166,7 +168,9 @@ pub struct File {
     rest_due: Option<Duration>,
     /// Maximum number of chunks per commit; 1 while searching for a lost lease.
     commit_width: usize,
+    /// How many sessions the client had lost when the file last checked.
     session: u64,
+    /// Keeps dirty data from overwriting another client's later writes, after a close or a lapse of the session.
     fence: Fence,
     /// When each chunk received its oldest write that is not yet committed and synced.
     dirty_since: BTreeMap<ChunkIndex, Duration>,
@@ -273,7 +277,8 @@ impl File {
         self.is_clean().then(|| self.content.cache_key())
     }
 
-    /// Returns the key and the length of the part that may be cached. Appends change neither that part nor its key.
+    /// Returns the key and the length of the file's prefix that may be cached: all of a clean file, and otherwise the
+    /// part that local changes have left alone. Appends change neither that part nor its key.
     pub(crate) fn cacheable(&self) -> (u64, u64) {
         let (key, unchanged) = self.content.prefix();
         (key, if self.is_clean() && self.cut_off.is_empty() { self.size } else { unchanged.min(self.size) })
@@ -405,7 +410,8 @@ impl File {
         has_full_piece
     }
 
-    /// Sets the mtime that the pending commit will send, when a program sets it after writing.
+    /// Sets the mtime that the pending commit will send, when a program sets it after writing. Does nothing without
+    /// uncommitted writes.
     pub fn set_mtime(&mut self, mtime: TimeNs) {
         self.mtime = self.mtime.map(|_| mtime);
     }

@@ -1,4 +1,7 @@
 //! The ledger's records and their encoding (docs/formats/mount-ledger.md). Pure.
+//!
+//! The ledger is shared memory in which the process that serves a mount keeps what its successor needs after a crash or
+//! an upgrade.
 
 use mooseng_types::lock::{Lock, LockKind, LockMode, LockOwner, LockRange};
 use mooseng_types::{CellId, InodeId, SessionId};
@@ -16,7 +19,7 @@ pub(crate) enum Record {
     /// The kernel's request with this id may have changed something.
     Begun(u64),
     Handle(Handle),
-    /// What the end of the process means for these objects, among which one may repeat.
+    /// What the end of the process means for up to four objects. A record for fewer objects repeats an inode.
     AtRisk([InodeId; 4], Risks),
     /// The file has locks or a lock delegation.
     Locked {
@@ -28,13 +31,14 @@ pub(crate) enum Record {
     },
     /// A program holds this lock.
     Lock(InodeId, Lock),
+    /// The program behind a lock owner of the file, and the owner's status.
     Owner(InodeId, LockOwner, Program, OwnerStatus),
-    /// The records of the file's locks are being replaced.
+    /// The records of the file's locks are being replaced. A successor that finds this counts those locks as lost.
     Torn(InodeId),
     LockUse(LockUse),
     /// The kernel knows the file by a generation that is higher by this much.
     Renewed(InodeId, u16),
-    /// This process has made an unsaved change of the object.
+    /// The process with this id has made an unsaved change of the object.
     Author(InodeId, u32),
 }
 
@@ -53,7 +57,8 @@ pub(crate) struct Handle {
     pub(crate) is_fenced: bool,
     /// The next sync fails.
     pub(crate) has_error: bool,
-    /// The kernel may roll back a failed write. Only a process that hands over can rule that out.
+    /// A direct write may have failed, and the kernel may roll it back with a truncation. Only a process that hands the
+    /// mount over in an upgrade can rule that out.
     pub(crate) expects_rollback: bool,
 }
 
@@ -63,8 +68,9 @@ pub(crate) struct LockUse {
     pub(crate) inode: InodeId,
     pub(crate) owner: LockOwner,
     pub(crate) handle: u64,
+    /// The kernel sends no `FLUSH` for this handle, so only its `RELEASE` shows that it was closed.
     pub(crate) closes_silently: bool,
-    /// A descriptor whose close ends the locks, and whether it is that of the call.
+    /// An encoded descriptor whose close ends the locks, and whether the lock call used that descriptor.
     pub(crate) watched: Option<([u64; 2], bool)>,
 }
 
@@ -98,6 +104,7 @@ impl Risks {
     /// The session may have write leases in the file.
     pub(crate) const LEASED: Self = Self(32);
 
+    /// Returns these risks if `condition` holds, and otherwise none.
     pub(crate) fn when(self, condition: bool) -> Self {
         if condition { self } else { Self(0) }
     }
@@ -106,6 +113,7 @@ impl Risks {
         self.0 & of.0 != 0
     }
 
+    /// Returns the record of these risks for one object; `None` if there are no risks.
     pub(crate) fn of(self, object: InodeId) -> Option<Record> {
         (self.0 != 0).then_some(Record::AtRisk([object; 4], self))
     }
@@ -120,6 +128,7 @@ impl std::ops::BitOr for Risks {
 }
 
 impl Record {
+    /// Returns the cell that the record concerns. Word 1 of every record but `Begun` is an inode of that cell.
     pub(crate) fn cell(&self) -> Option<CellId> {
         (!matches!(self, Self::Begun(_))).then(|| InodeId::from_raw(self.encode()[1]).cell())
     }

@@ -1,4 +1,8 @@
 //! Applies the rules of the kernel's cache to opens, attributes, reads and writes (docs/design/kernel-cache.md).
+//!
+//! To *drop* pages is to evict them from the kernel's cache. To *raise* the length is to make the kernel's length of a
+//! file greater by a notification. The kernel pads a file's last page with zeros, so that page must be dropped before a
+//! raise, or programs would read the padding as data.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -50,7 +54,8 @@ impl Coherence<'_> {
     pub(crate) fn prepare_cache(&self, file: &OpenFile, attr: &Attributes, pages: Pages) -> bool {
         let inode = attr.inode;
         let now = self.client.clock.monotonic();
-        // In this order, a drop that ends meanwhile shows in the state.
+        // Pending drops are checked before the state is read. A drop that ends in between is recorded in the state, so
+        // none is missed.
         let is_dropping = self.client.stale_pages.is_noted(inode) || self.kernel.pending.is_deferred(inode);
         let opening = self.kernel.state(inode).open(attr, pages, is_dropping, now);
         if opening.invalidates_attributes {
@@ -74,7 +79,7 @@ impl Coherence<'_> {
         if pages != Pages::Right {
             self.client.stale_pages.note(inode);
         }
-        // The drop can take as long as another file's stalled write.
+        // The drop can take as long as another file's stalled write, so the wait is limited.
         if !self.client.stale_pages.await_dropped(&[inode], JUST_CHANGED)
             || self.kernel.pending.is_deferred(inode)
         {
@@ -87,8 +92,9 @@ impl Coherence<'_> {
         self.raises_length && !self.kernel.state(inode).length.may_exceed(attr.size)
     }
 
-    /// Raises the kernel's length before it gets these attributes. By itself it would raise the length first, and show the
-    /// padding of the old last page. If it discarded the reply, a program would get a length that it cannot map.
+    /// Raises the kernel's length before a reply with these attributes is sent. Left to the reply, the kernel would
+    /// raise the length before it drops the old last page, and show that page's padding. It may also discard the reply,
+    /// and a program would then get a length that it cannot map.
     pub(crate) fn prepare_length(&self, attr: &Attributes, reception: AttrOutcome) {
         if attr.kind != FileKind::File || self.writes_back {
             return;
@@ -100,6 +106,8 @@ impl Coherence<'_> {
         else {
             return;
         };
+        // If the kernel's pages have the content of these attributes, or will have it, only those from the old end on
+        // are stale. Otherwise all are.
         let pages_follow = self.client.inodes.pages_follow(attr);
         if !pages_follow && !self.client.inodes.opens().is_open(inode) {
             return;
@@ -134,7 +142,7 @@ impl Coherence<'_> {
             }
             self.kernel.await_applied(inode, |state| state.read_waits_until(read.range.start));
         }
-        // A drop that waits for this call must find the pages recorded.
+        // The read is recorded before the reply, because a drop that waits for this call must know of its pages.
         let answer = self.kernel.state(inode).read(&read, size, self.client.clock.monotonic());
         let Some(reply) = call.take() else { return };
         match answer {
@@ -169,7 +177,7 @@ impl Coherence<'_> {
             self.bypass.lock().begin_write(inode, range.clone(), growing_until);
         }
         let written = write();
-        // After the write, so that a reader that fetches the page again gets its bytes too.
+        // The gap's page is dropped after the write, so that a reader that fetches it again gets the written bytes too.
         self.drop_gap(inode, in_gap);
         match written {
             Ok(()) => self.kernel.state(inode).length.end_write(range.end),
@@ -192,9 +200,11 @@ impl Coherence<'_> {
         self.client.stale_pages.note_end_later(inode, bytes.start);
     }
 
-    /// Drops pages on another thread, because one may stay locked until this request's reply. Such a page has no content.
+    /// Drops pages on another thread, and waits for that for a limited time. A page may stay locked until this
+    /// request's reply, so a drop on this thread could wait forever. Such a page has no content yet.
     pub(crate) fn drop_during_write(&self, inode: InodeId, pages: Range<u64>) {
         let kernel = Arc::clone(self.kernel);
+        // Nothing is sent on this channel. The wait below ends when the thread drops `working`.
         let (working, ended) = sync_channel::<()>(0);
         let started = self.client.masters.failure().threads().spawn("invalidate", move || {
             kernel.invalidate_pages(inode, pages);
@@ -211,7 +221,7 @@ impl Coherence<'_> {
         let ranges = self.bypass.lock().overtaken(inode, length);
         for range in ranges {
             self.kernel.invalidate_pages(inode, range.clone());
-            // The write keeps truncations away.
+            // No truncation can run during the write, so the file is at least this long.
             self.kernel.raise(inode, range.end, &|| range.end);
         }
     }

@@ -17,12 +17,14 @@ use crate::runtime::stale_pages::{StalePages, Written};
 pub(crate) fn run(changes: &StalePages, kernel: &Arc<Kernel>, calls: &Calls, clock: &Arc<dyn Clock>) {
     let threads = Threads::default();
     while let Some((inode, written)) = changes.next() {
-        // A drop would make the kernel ignore the length in a reply that it has yet to apply.
+        // A drop would make the kernel ignore the length in a reply that it has yet to apply. It therefore waits until
+        // the file's reads are answered and their replies applied.
         let are_answered = kernel.pending.run(inode, || calls.await_reads(inode));
         if are_answered {
             kernel.await_applied(inode, ObjectState::drop_waits_until);
             drop_pages(kernel, inode, written, &**clock);
         } else if kernel.pending.defer(inode) {
+            // A read is stalled, and no thread waits for this file yet.
             let own_kernel = Arc::clone(kernel);
             let own_clock = Arc::clone(clock);
             let started = threads.spawn("invalidate", move || drop_deferred(&own_kernel, inode, &*own_clock));
@@ -33,6 +35,7 @@ pub(crate) fn run(changes: &StalePages, kernel: &Arc<Kernel>, calls: &Calls, clo
     }
 }
 
+/// Drops the pages in the `written` ranges, or with `None` all pages of the file.
 fn drop_pages(kernel: &Kernel, inode: InodeId, written: Option<Written>, clock: &dyn Clock) {
     if let Some(ranges) = written {
         for range in ranges {

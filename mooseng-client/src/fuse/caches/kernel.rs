@@ -75,7 +75,9 @@ impl Kernel {
         result
     }
 
-    /// Waits for the reply whose deadline `until` returns. Later replies do not prolong the wait.
+    /// Waits until the kernel has applied a reply that the mount has sent. `until` returns the deadline of that wait,
+    /// or `None` once there is nothing to wait for. Only the first deadline counts, so later replies do not prolong the
+    /// wait.
     pub(crate) fn await_applied(&self, inode: InodeId, until: impl Fn(&ObjectState) -> Option<Duration>) {
         let shard = self.shard(inode);
         let mut table = shard.table.lock();
@@ -107,6 +109,7 @@ impl Kernel {
         if !probe::raises_length() {
             return self.invalidate_own_change(inode);
         }
+        // The raise is recorded before `size` is read, so that the reply to a truncation after that waits for it.
         self.state(inode).begin_raise(self.clock.monotonic());
         let length = length.min(size());
         let [store, drop_page] = Notice::raise(length);

@@ -23,6 +23,7 @@ const HEADER_BYTES: usize = 16;
 /// Sends a notice about an inode. Returns `NotFound` if the kernel does not know it, except for a length.
 pub(crate) fn send_notice(device: impl AsFd, inode: INodeNo, notice: &Notice) -> io::Result<()> {
     match notice {
+        // A negative offset invalidates only the attributes.
         Notice::Attributes => send(device, &inval_inode_message(inode, -1, 0)),
         Notice::Pages(range) => {
             let offset = range.start as i64;
@@ -53,6 +54,7 @@ pub(crate) fn extend(device: impl AsFd, inode: INodeNo, length: u64) {
     // `struct fuse_notify_store_out` and one byte.
     let mut message = begin(FUSE_NOTIFY_STORE, 24 + 1);
     message.extend([inode.0, last].map(u64::to_ne_bytes).as_flattened());
+    // The number of bytes to store, and padding.
     message.extend([1, 0].map(u32::to_ne_bytes).as_flattened());
     let parts = [
         libc::iovec { iov_base: message.as_mut_ptr().cast(), iov_len: message.len() },

@@ -63,6 +63,7 @@ impl Pending {
     /// Whether a deferred invalidation is due. After `false` the thread must end.
     pub(super) fn take_deferred(&self, inode: InodeId) -> bool {
         let deferred = &mut self.state.lock().deferred;
+        // Taking the flag clears it, but the entry stays while the thread runs this invalidation.
         let is_due = deferred.get_mut(&inode).is_some_and(std::mem::take);
         if !is_due {
             deferred.remove(&inode);

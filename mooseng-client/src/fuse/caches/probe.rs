@@ -22,7 +22,8 @@ struct Empty;
 
 impl Filesystem for Empty {}
 
-/// Whether a failing store raises a file's length. Only root can try; it works on all known kernels.
+/// Whether a failing store raises a file's length. Only root can run the probe. If it cannot run, the answer is `true`,
+/// as on all known kernels.
 pub(crate) fn raises_length() -> bool {
     static ANSWER: LazyLock<bool> = LazyLock::new(|| {
         let length =

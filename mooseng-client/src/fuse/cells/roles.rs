@@ -1,5 +1,7 @@
 //! A mount's part in mirrors: dirty pages before a switch, the root of a subdirectory mount after it, and the age of
 //! what the kernel caches.
+//!
+//! A *switch* makes another cell of a junction the primary, and the former primary a mirror.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,8 +38,8 @@ impl Router {
         }));
     }
 
-    /// Moves the root of a mount below a junction to the cell that the junction leads to. An object has the same count in
-    /// all of them.
+    /// Moves the root of a mount below a junction to the cell that the junction leads to. An inode number is a cell and
+    /// a count within it, and an object has the same count in all cells of its junction.
     pub(crate) fn follow_root(&self) {
         let chosen = self
             .junction_of_root
@@ -61,7 +63,8 @@ impl Router {
     pub(crate) fn expire_mirror(&self, fs: &FuseFs) {
         let Some(bound) = self.cells.staleness_bound() else { return };
         let is_behind = fs.client.masters.cell().is_behind(fs.now(), bound);
-        // An answer for a call that began within the bound can still create a lease.
+        // A query that began within the bound can still create a lease, so the leases are ended again after every
+        // answered query.
         if is_behind && fs.has_answered.swap(false, Ordering::AcqRel) {
             fs.client.meta_cache.enter().new_epoch();
         }

@@ -12,14 +12,16 @@ impl FuseFs {
     pub(crate) fn get_acl(&self, inode: InodeId, kind: AclKind) -> Result<Bytes> {
         let attr = || match self.client.attrs.known_attr(inode) {
             Some(attr) => Ok(attr),
-            // The kernel asks whenever it has refreshed attributes, so for an uncached directory on every access.
+            // The kernel asks for the ACL whenever it has refreshed attributes, which for an uncached directory is on
+            // every access. If the attributes just sent show no ACL, that saves a request to the masters.
             None if self.kernel.state(inode).sent.shows_no_acl(self.now()) => {
                 Err(FsError::NoAttribute.into())
             }
             None => self.client.attrs.getattr_cached(inode).map(|(attr, _)| attr),
         };
         match self.posix.get_acl(kind, attr) {
-            // Another client has replaced the object. Only one with an ACL needs another lookup.
+            // Another client has replaced the object. If it had no ACL, that is still the right answer, and spares the
+            // kernel another lookup.
             Err(error) if error.is(FsError::NotFound) && !self.kernel.state(inode).sent.had_acl() => {
                 Err(FsError::NoAttribute.into())
             }

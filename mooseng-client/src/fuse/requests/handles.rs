@@ -13,7 +13,7 @@ use crate::{ClientError, Result};
 #[derive(Debug)]
 pub(crate) struct Handles<T> {
     open: RwLock<HashMap<u64, Arc<T>>>,
-    /// Fails for an object that must not be used any more.
+    /// Called by `get`. It fails for an object that must not be used any more, such as a fenced file.
     check: fn(&T) -> Result<()>,
 }
 

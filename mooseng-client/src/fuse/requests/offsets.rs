@@ -5,6 +5,7 @@
 
 pub(super) const DOT: u64 = 1;
 pub(super) const DOT_DOT: u64 = 2;
+/// A *short* offset is this number plus the upper half of a cookie, and at most `SHORT_MAX`.
 const FIRST_SHORT: u64 = 3;
 const SHORT_MAX: u64 = i32::MAX as u64;
 const LOWER_BITS: u32 = 31;
@@ -29,6 +30,7 @@ pub(super) fn cookie(offset: u64) -> u64 {
     if offset < FIRST_SHORT {
         0
     } else if offset <= SHORT_MAX {
+        // This is the greatest cookie with the upper half that the short offset stands for.
         ((offset - FIRST_SHORT + 1) << LOWER_BITS) - 1
     } else {
         offset & !LONG

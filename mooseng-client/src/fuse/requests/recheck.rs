@@ -38,6 +38,7 @@ impl PermissionRecheck<'_> {
         change: SetAttr,
         handle: Option<FileHandle>,
     ) -> Result<SetAttr> {
+        // A truncation by path needs write permission. One through a handle was checked at the open.
         if change.size.is_some() {
             if handle.is_none() {
                 self.access(ids, inode, WRITE)?;
@@ -51,14 +52,18 @@ impl PermissionRecheck<'_> {
         self.posix.confirm_group(ids, inode, change)
     }
 
+    /// Whether only the owner may make the change: it sets the owner, the group, the mode or an explicit time.
     fn needs_owner(&self, change: &SetAttr, attr: &Attributes) -> bool {
-        // An old kernel clears set-ID bits in the name of any writer.
+        // An old kernel clears the set-ID bits itself, with a change of the mode in the name of any writer. A mode that
+        // only lacks those bits therefore needs no owner.
         let only_clears = |mode: u16| {
             let is_possible = !self.features.drops_privileges && attr.kind == FileKind::File;
-            is_possible && mode & !attr.mode == 0 && (mode ^ attr.mode) & !(SET_UID | SET_GID) == 0
+            let added = mode & !attr.mode;
+            let changed = mode ^ attr.mode;
+            is_possible && added == 0 && changed & !(SET_UID | SET_GID) == 0
         };
         change.uid.or(change.gid).is_some()
-            || !change.mode.is_none_or(only_clears)
+            || change.mode.is_some_and(|mode| !only_clears(mode))
             || [change.atime, change.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))))
     }
 

@@ -4,7 +4,7 @@ use crate::FsStats;
 
 const BLOCK_SIZE_MIN: u32 = 4096;
 const BLOCK_SIZE_MAX: u32 = 1 << 30;
-/// The highest count. The C library takes one more for "unknown".
+/// The highest count. The C library takes `u32::MAX` to mean "unknown".
 const COUNT_MAX: u64 = u32::MAX as u64 - 1;
 /// Without a quota the inodes are unlimited, but programs that check expect some to be free.
 const FREE_INODES_MIN: u64 = 1 << 30;
@@ -19,7 +19,7 @@ pub(super) struct Space {
 }
 
 impl Space {
-    /// `inodes_free` is what a quota leaves.
+    /// `inodes_free` is what a quota leaves; `None` without a quota. The block size grows until the counts fit.
     pub(super) fn of(stats: &FsStats, inodes_free: Option<u64>) -> Self {
         let mut block_size = BLOCK_SIZE_MIN;
         while stats.total_bytes / u64::from(block_size) > COUNT_MAX && block_size < BLOCK_SIZE_MAX {

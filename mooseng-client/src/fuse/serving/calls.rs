@@ -79,7 +79,7 @@ pub(crate) struct Call<'a, R> {
     calls: &'a Calls,
     key: Key,
     is_abandoned: Cell<bool>,
-    /// Set during [`Call::attempt`], and cleared if the servers give no answer.
+    /// Set during [`Call::attempt`]. If the servers give no answer, `deliver` clears it and keeps the reply.
     is_tentative: Cell<bool>,
     /// Receives the error that the kernel is sent.
     error: &'a Cell<Option<Errno>>,
@@ -158,6 +158,7 @@ impl Calls {
                         needs_worker: place != Place::Reader,
                     });
                 }
+                // The request has to wait for another one to end, until this time at the latest.
                 Err(until) => {
                     self.ended.wait_for(&mut state, until.saturating_sub(now));
                 }
@@ -189,6 +190,7 @@ impl Calls {
         });
         let unsent = self.state.lock().table.remove(key);
         self.ended.notify_all();
+        // The handler has not run, or has not replied, so the request counts as cancelled.
         if let Some(reply) = unsent.filter(|reply| !matches!(reply, AnyReply::Sent(_))) {
             error.set(Some(self.cancellation()));
             reply.error(self.cancellation());
@@ -260,7 +262,8 @@ impl Calls {
         }
     }
 
-    /// Reads `/proc`, which may wait.
+    /// Whether the calling thread meets the condition for cancelling its request, as a killed thread always does. A
+    /// lockout counts as a signal. Reads `/proc`, which may wait.
     fn caller_meets(&self, condition: Condition, thread: u32, intr: bool) -> bool {
         let is_signalled = || intr && caller::is_signalled(thread) || self.state.lock().is_locked_out;
         let holds = match condition {
@@ -288,12 +291,14 @@ impl Calls {
         }
     }
 
-    /// Lets read-ahead take longer, because its data would be fetched again after a failure. Call it on each tick.
+    /// Lets read-ahead take longer by `allowance` on a slow link before it is cancelled, because its data would only be
+    /// fetched again. Call it on each tick.
     pub(crate) fn set_link_allowance(&self, allowance: Duration) {
         self.state.lock().table.link_allowance = allowance;
     }
 
-    /// Returns the error of a cancelled request. Programs would repeat a call after `EINTR`.
+    /// Returns the error of a cancelled request. During a lockout it is `EACCES`, because programs would repeat a call
+    /// after `EINTR`.
     fn cancellation(&self) -> Errno {
         if self.state.lock().is_locked_out { Errno::EACCES } else { Errno::EINTR }
     }
@@ -395,7 +400,9 @@ impl<R: Reply> Call<'_, R> {
     /// Sends the error, or passes the value to `send`. Returns the result if the request is abandoned.
     pub(crate) fn deliver<T>(&self, result: Result<T>, send: impl FnOnce(R, T)) -> Option<Result<T>> {
         let is_unanswered = result.as_ref().is_err_and(|error| !matches!(error, ClientError::Refused(_)));
-        if is_unanswered && self.is_tentative.replace(false) {
+        if is_unanswered && self.is_tentative.get() {
+            // The reply stays in the table, and the cleared flag makes `attempt` return `false`.
+            self.is_tentative.set(false);
             return None;
         }
         let Some(reply) = self.take() else { return Some(result) };
@@ -434,7 +441,8 @@ impl<R: Reply> Call<'_, R> {
         self.is_tentative.replace(false)
     }
 
-    /// Adds to the reply; `None` if the request is abandoned. After `commit` the handler must not wait any more.
+    /// Adds to the reply; `None` if the request is abandoned. With `commit` the request can no longer be abandoned, so
+    /// the handler must not wait any more.
     pub(crate) fn fill<T>(&self, commit: bool, add: impl FnOnce(&mut R) -> T) -> Option<T> {
         self.calls.state.lock().table.reply_mut(self.key, commit).and_then(R::from_any_mut).map(add)
     }

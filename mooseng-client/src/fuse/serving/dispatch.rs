@@ -72,7 +72,7 @@ struct Turn {
 /// A guard held while a request is answered.
 pub(crate) struct RequestGuard<'a> {
     dispatcher: &'a Arc<Dispatcher>,
-    /// No other request waited when it was read.
+    /// The queue was checked when the request was read, and no other request waited.
     was_alone: bool,
 }
 
@@ -109,13 +109,15 @@ impl<T> ThreadList<T> {
         true
     }
 
-    /// Records whether more requests are queued. Returns a thread to activate as a helper.
+    /// Records whether more requests are queued. If they were at two checks in a row, returns a thread to activate as a
+    /// helper.
     fn check_queue(&mut self, queued: bool) -> Option<T> {
-        let again = std::mem::replace(&mut self.queued, queued) && queued;
-        if again && self.active < self.active_max { self.next() } else { None }
+        let is_queued_twice = self.queued && queued;
+        self.queued = queued;
+        if is_queued_twice && self.active < self.active_max { self.next() } else { None }
     }
 
-    /// Handles an empty queue. If other threads are active, this one is parked and must leave.
+    /// Handles an empty queue. If other threads are active, parks this one and returns `true`; it must then `leave`.
     fn park(&mut self, thread: T) -> bool {
         let enough = self.active > 1;
         if enough {
@@ -124,7 +126,7 @@ impl<T> ThreadList<T> {
         enough
     }
 
-    /// Replaces the stuck active threads with the one parked longest.
+    /// Replaces the stuck active threads with the one parked longest, which is the caller.
     fn replace(&mut self) {
         self.parked.remove(0);
         self.active = 1;
@@ -197,6 +199,7 @@ impl Dispatcher {
     /// Called after a reply. Returns when this thread may read the next request.
     fn end_request(self: &Arc<Self>, was_alone: bool) {
         let me = std::thread::current();
+        // The thread has no turn if it passed it on before a wait, or was replaced because it was stuck.
         let turn = TURN.take().filter(|turn| self.thread_list.lock().generation == turn.generation);
         let parks = match &turn {
             Some(_) => was_alone && self.thread_list.lock().park(me),
@@ -236,6 +239,7 @@ impl Dispatcher {
                 trim.waited(since.elapsed());
             }
             match (place, trim.timeout()) {
+                // This thread is the watchdog. It takes over if requests wait and none was read during its sleep.
                 (0, _) => {
                     let begun = self.begun.load(Ordering::Relaxed);
                     std::thread::park_timeout(self.stuck);
@@ -266,7 +270,8 @@ impl Dispatcher {
     }
 }
 
-/// Called before this thread blocks. Passes on its turn if another thread must read requests meanwhile.
+/// Called before this thread blocks, with the descriptor that it waits for, if any. The thread keeps its turn only if
+/// that becomes readable before the next request arrives. Otherwise the turn is dropped, which passes it on.
 fn before_wait(source: Option<BorrowedFd<'_>>) {
     let Some(turn) = TURN.take() else { return };
     if source.is_some_and(|source| turn.dispatcher.is_first(source)) {

@@ -15,6 +15,7 @@ const REPORT_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Authors {
+    /// By process id, whether the loss has yet to be reported.
     is_unreported: BTreeMap<u32, AtomicBool>,
     first_change: OnceLock<Duration>,
 }
@@ -34,6 +35,7 @@ impl Authors {
                 _ => {}
             }
         }
+        // A dirty file's writable handles are fenced and report the loss, so its author needs no other report.
         let is_fenced = |inode| written.contains(&inode) && dirty.contains(&inode);
         let unreported = |record: &Record| match *record {
             Record::Author(inode, process) if !is_fenced(inode) => Some((process, true.into())),
@@ -42,7 +44,7 @@ impl Authors {
         Self { is_unreported: records.iter().filter_map(unreported).collect(), first_change: OnceLock::new() }
     }
 
-    /// Whether this change of a process has to fail.
+    /// Whether this change of a process has to fail. That reports the loss, so it is `true` at most once per process.
     pub(super) fn take_loss(&self, process: u32, now: Duration) -> bool {
         now < *self.first_change.get_or_init(|| now) + REPORT_WITHIN
             && self.is_unreported.get(&process).is_some_and(|flag| flag.swap(false, Ordering::Relaxed))

@@ -1,14 +1,16 @@
 //! Closes the descriptors of a dead worker, on kernels that cannot resend requests (docs/design/surviving-mount.md).
 //!
-//! There, the requests that a worker has read end only when its clone of the device is closed. A thread that waits in an
-//! invalidation for such a request cannot exit, and keeps the table of descriptors. A second process therefore shares it.
+//! There, the requests that a worker has read end only when its clone of the device is closed. A thread of the dead
+//! worker that waits in an invalidation for such a request cannot exit, and keeps the descriptors open. A second
+//! process therefore shares the table of descriptors, and closes them when the worker dies.
 
 use std::io;
 use std::ptr::null_mut;
 
 use rustix::process::{Pid, Signal, chdir, getpid, getppid, set_parent_process_death_signal};
 
-/// A worker opens all its descriptors of the device at its start, so they have lower numbers.
+/// The descriptors below this number are closed. A worker opens those of the device at its start, so they are among
+/// them.
 const DESCRIPTORS_MAX: libc::c_int = 4096;
 
 /// Starts the process. The calling thread must last as long as the worker, and be killable at any time.
@@ -24,13 +26,15 @@ pub(super) fn start() -> io::Result<()> {
     }
 }
 
-/// A child of a process with threads may make only system calls.
+/// Runs in the child: waits for the worker's death, and closes its descriptors. A child of a process with threads may
+/// make only system calls.
 #[expect(unsafe_code, reason = "the descriptors have owners in the worker")]
 fn close_after(worker: Pid) -> ! {
     let signals = block_signals();
     chdir(c"/").ok();
     set_parent_process_death_signal(Some(Signal::HUP)).ok();
-    // The parent's id stays until its last thread has gone, but the signal comes earlier.
+    // The loop waits for the death signal, because `getppid` returns the worker until its last thread has gone.
+    // `getppid` only detects a worker that was gone before the signal was requested.
     while getppid() == Some(worker) && await_signal(&signals) != (libc::SIGHUP, worker.as_raw_pid()) {}
     for descriptor in 0..DESCRIPTORS_MAX {
         // SAFETY: the process that used the descriptor has been killed.

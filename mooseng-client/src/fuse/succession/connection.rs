@@ -104,13 +104,16 @@ impl Protocol {
         let flags = self.capabilities | (InitFlags::FUSE_INIT_EXT | resend).bits();
         // `struct fuse_in_header` has ten of these words, and `struct fuse_init_in` sixteen.
         let mut request = [0_u32; 26];
+        // The header's length, opcode and request id.
         request[..3].copy_from_slice(&[4 * 26, FUSE_INIT, 2]);
+        // The major and minor version, the largest read-ahead, and both halves of the flags.
         request[10..15].copy_from_slice(&[7, self.minor, u32::MAX, flags as u32, (flags >> 32) as u32]);
         kernel.send(request.map(u32::to_ne_bytes).as_flattened())?;
         let session = Session::from_fd(filesystem, socket.into(), config.acl, config)?;
         // `struct fuse_out_header` has four words, and `struct fuse_init_out` sixteen.
         let mut reply = [[0; 4]; 20];
         kernel.recv(reply.as_flattened_mut())?;
+        // These words are the reply's `flags` and `flags2`.
         let [low, high] = [reply[7], reply[12]].map(u32::from_ne_bytes).map(u64::from);
         Ok((session, (high << 32 | low) & self.capabilities))
     }

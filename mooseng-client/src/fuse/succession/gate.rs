@@ -15,21 +15,22 @@ struct Lane {
     passing: usize,
 }
 
-/// The lanes of programs' requests and of the kernel's write-back, for which the former may wait.
+/// Has two lanes: 0 for programs' requests, and 1 for the kernel's write-back. A program's request may wait for
+/// write-back, so lane 0 closes first.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     lanes: Mutex<[Lane; 2]>,
     changed: Condvar,
 }
 
-/// A request that has passed, until it is answered.
+/// Counts a request as passing, in the lane with this index, until it is dropped.
 pub(crate) struct AdmittedRequest<'a>(&'a Gate, usize);
 
 impl Gate {
     /// Waits while the gate is closed. A request that can simply be repeated needs no gate.
     pub(crate) fn pass(&self, kind: &Kind) -> Result<Option<AdmittedRequest<'_>>> {
         let lane = match kind {
-            // A sync consumes errors.
+            // A sync consumes the errors that it reports, so it cannot simply be repeated.
             Kind::Change | Kind::Sync => 0,
             Kind::WriteBack => 1,
             _ => return Ok(None),
@@ -46,11 +47,14 @@ impl Gate {
     /// Closes the lanes in turn. Returns whether the requests that had passed each have ended within `limit`.
     pub(super) fn close(&self, limit: Duration) -> bool {
         let mut lanes = self.lanes.lock();
-        (0..2).all(|lane| {
+        for lane in 0..2 {
             lanes[lane].is_closed = true;
             self.changed.wait_while_for(&mut lanes, |lanes| lanes[lane].passing > 0, limit);
-            lanes[lane].passing == 0
-        })
+            if lanes[lane].passing > 0 {
+                return false;
+            }
+        }
+        true
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Brings a process to a point at which its end costs nothing.
+//! Prepares the mount's process for an upgrade: saves everything and holds all changes, so that its end loses nothing.
 
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -20,13 +20,14 @@ const CONTACT_MAX: Duration = Duration::from_secs(10);
 const SAVE_MAX: Duration = Duration::from_secs(30);
 /// How long saving the rest may take while they wait.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The waits for changes in progress, in milliseconds. One may need a page that a request at the gate has locked, so the
-/// gate opens in between.
+/// How long each attempt to close the gate waits for the changes in progress, in milliseconds. Such a change may need a
+/// page that a request held at the gate has locked, so the gate opens between attempts.
 const DRAINS_MS: [u64; 4] = [400, 800, 1600, 5000];
 const BETWEEN_DRAINS: Duration = Duration::from_millis(100);
 const BETWEEN_SAVES: Duration = Duration::from_millis(2);
 
-/// Saves until no write lease is left. One pass skips those that another thread is requesting or releasing.
+/// Saves repeatedly until no write lease or dirty data is left, because one pass skips the leases that another thread
+/// is requesting or releasing. `Interrupted` means that `PAUSE_MAX` has passed.
 fn save_rest(client: &Arc<Client>) -> crate::Result<()> {
     let deadline = client.clock.monotonic() + PAUSE_MAX;
     while client.clock.monotonic() < deadline {
@@ -50,6 +51,7 @@ impl Router {
         self.succession
             .await_restored(None, CONTACT_MAX)
             .map_err(|_| anyhow!("a cell has not answered since the last restart; see `mooseng health`"))?;
+        // This only checks that each cell's leader answers.
         self.in_all_cells(CONTACT_MAX, |client| {
             interrupt::within(CONTACT_MAX, || client.statfs().map(drop))
         })?;
@@ -70,6 +72,7 @@ impl Router {
         Ok(())
     }
 
+    /// Closes the gate, and saves what programs have written since the first save.
     fn save_behind_gate(&self) -> Result<()> {
         let drain = |limit_ms| {
             self.succession.gate.open();
@@ -96,6 +99,7 @@ impl Router {
         }
     }
 
+    /// Rewrites each handle's record in the ledger with its present fence and errors.
     fn record_errors_of_handles(&self) {
         for (handle, slot) in self.succession.handles.lock().values_mut() {
             let Some(fs) = self.cells.get(handle.inode.cell()) else { continue };

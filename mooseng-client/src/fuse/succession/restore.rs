@@ -17,7 +17,8 @@ use crate::pure::locks::LockRecovery;
 use crate::runtime::parallel;
 use crate::{ClientError, Loss, Result};
 
-/// How long requests stay unread for the cells. Later ones occupy a thread each while they wait.
+/// How long the cells are restored before the mount reads requests. A request for a cell that is still being restored
+/// then occupies a thread while it waits.
 const HEAD_START: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long an open file's length is awaited. The masters take 2 s to find that its servers do not answer.
@@ -43,7 +44,7 @@ impl Inheritance {
                         known.is_fenced |= handle.is_fenced;
                         known.has_error |= handle.has_error;
                         known.expects_rollback |= handle.expects_rollback;
-                        // The client has begun an open for each record.
+                        // The client has begun an open for each record, so that of a duplicate is ended here.
                         fs.client.inodes.opens().end_local(handle.inode, false);
                     }
                     None => drop(all.handles.insert(handle.number, handle)),
@@ -77,6 +78,7 @@ impl Inheritance {
             }
         }
         for (&inode, risks) in &self.risks {
+            // A writable handle that is fenced or has an error reports the file's loss itself.
             let is_unreported =
                 risks.has_any(Risks::DIRTY | Risks::UNREPORTED) && !with_writers.contains(&inode);
             let is_damaged = risks.has_any(Risks::DIRTY | Risks::DAMAGED);
@@ -98,8 +100,9 @@ impl Inheritance {
         let client = &fs.client;
         let gone = Mutex::new(BTreeSet::new());
         let files = Vec::from_iter(BTreeSet::from_iter(self.handles.values().map(|handle| handle.inode)));
-        let is_leased = (0..LEASE_CHECKS.0).any(|_| {
-            client.clock.sleep(LEASE_CHECKS.1);
+        let (checks, interval) = LEASE_CHECKS;
+        let is_leased = (0..checks).any(|_| {
+            client.clock.sleep(interval);
             client.meta_cache.are_leased()
         });
         parallel::try_for_each(&files, |&inode| {
@@ -121,7 +124,8 @@ impl Inheritance {
             Ok(())
         })?;
         if !is_leased {
-            // The kernel caches their pages, so they need read leases. A new epoch requests them.
+            // The files were read without read leases, which they need because the kernel caches their pages. A new
+            // epoch requests the leases.
             client.meta_cache.enter().new_epoch();
         }
         for handle in self.handles.values_mut() {
@@ -133,6 +137,8 @@ impl Inheritance {
     /// Keeps the locks of owners that have lost nothing, and fences the handles of the others.
     fn restore_locks(&mut self, fs: &FuseFs, records: &[Record]) {
         let session = fs.client.masters.session().id;
+        // A record of another session means that the predecessor's session has ended, and its locks at the masters with
+        // it.
         let has_ended =
             records.iter().any(|record| matches!(record, Record::Session(_, id) if *id != session));
         let lost_file = |record: &Record| match *record {
@@ -197,7 +203,7 @@ impl Router {
             }
             return;
         };
-        // No timer sees the cell before it is complete.
+        // The timers run only for `self.cells`, so `fs` is added there last, when it is complete.
         let fs = FuseFs::new(client, self);
         let mut inheritance = Inheritance::new(&fs, &records);
         inheritance.report_losses(&fs);

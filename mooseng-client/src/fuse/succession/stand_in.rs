@@ -34,6 +34,7 @@ pub(crate) struct InterimServer<'a> {
     device: BorrowedFd<'a>,
     root: Root,
     ledger: &'a Ledger,
+    /// The files that have locks. Their `FLUSH` stays unanswered, because its failure would leak a lock.
     locked: BTreeSet<InodeId>,
 }
 
@@ -94,14 +95,14 @@ pub(crate) fn fail_requests_while(device: BorrowedFd<'_>, goes_on: impl FnMut() 
 
 impl<'a> InterimServer<'a> {
     pub(crate) fn new(device: BorrowedFd<'a>, root: Root, ledger: &'a Ledger) -> io::Result<Self> {
-        // The predecessor may have died in `refuse_during`.
+        // The predecessor may have died in `refuse_during`, and left the device non-blocking.
         ioctl_fionbio(device, false)?;
         Ok(Self { device, root, ledger, locked: locked_files(ledger) })
     }
 
     /// Fails requests with `error` while `work` runs.
     pub(crate) fn refuse_during<T>(&self, error: &ClientError, work: impl FnOnce() -> T) -> io::Result<T> {
-        // The request that `poll` announces is withdrawn if its caller is killed.
+        // The request that `poll` announces is withdrawn if its caller is killed, so the read must not block.
         ioctl_fionbio(self.device, true)?;
         let done = std::thread::scope(|scope| {
             let (_working, ended) = sync_channel::<()>(0);
@@ -116,7 +117,8 @@ impl<'a> InterimServer<'a> {
         done
     }
 
-    /// The offsets are those of `struct fuse_in_header`, `fuse_write_in` and `fuse_getxattr_in`.
+    /// Returns the reply to a request, unless it must stay unanswered or takes none. The offsets are those of `struct
+    /// fuse_in_header`, `fuse_write_in` and `fuse_getxattr_in`.
     fn reply(&self, request: &[u8], error: &ClientError) -> Option<Vec<u8>> {
         let word = |at| field(request, at).map(u32::from_ne_bytes);
         let [id, node] = [field(request, 8)?, field(request, 16)?].map(u64::from_ne_bytes);
@@ -130,9 +132,10 @@ impl<'a> InterimServer<'a> {
         if id & RESENT != 0 {
             // The kernel never got the handle of an open that it repeats.
             self.ledger.drop_inherited(
-                |ledger| matches!(ledger, Record::Handle(ledger) if ledger.request | RESENT == id),
+                |record| matches!(record, Record::Handle(handle) if handle.request | RESENT == id),
             );
         }
+        // Offset 40 has the size of the caller's buffer. A control attribute needs one of full size.
         let (errno, value) = match &value {
             Some(text) if word(40)? as usize >= VALUE_MAX => {
                 (0, &text.as_bytes()[..text.len().min(VALUE_MAX)])

@@ -16,7 +16,7 @@ type Ask = Box<dyn Fn() + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct Upgrades {
-    /// With the answer for those who asked the predecessor.
+    /// How to ask for an upgrade, and the answer to the requests that the predecessor left for the kernel to resend.
     supervisor: OnceLock<(Ask, String)>,
     waiting: Mutex<Vec<ReplyXattr>>,
 }
@@ -36,6 +36,7 @@ impl Upgrades {
         self.supervisor.get_or_init(|| (ask, outcome));
     }
 
+    /// Handles a read of the upgrade attribute into a buffer of `size` bytes. Size 0 only asks for the length.
     pub(crate) fn request(&self, request: &Request, size: u32, reply: ReplyXattr) {
         let Some((ask, outcome)) = self.supervisor.get() else { return reply.error(Errno::EOPNOTSUPP) };
         let mut waiting = self.waiting.lock();
@@ -55,7 +56,7 @@ impl Upgrades {
         }
     }
 
-    /// Tells those who wait why this process goes on.
+    /// Answers the waiting requests with the reason why there is no upgrade.
     pub(crate) fn refuse(&self, reason: &str) {
         for reply in self.waiting.lock().drain(..) {
             answer(reply, reason);

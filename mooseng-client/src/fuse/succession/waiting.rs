@@ -54,7 +54,7 @@ pub(crate) struct StartupServer<'a> {
 
 impl<'a> StartupServer<'a> {
     pub(crate) fn new(device: BorrowedFd<'a>, options: &ClientOptions) -> io::Result<Self> {
-        // The request that `poll` announces is withdrawn if its caller is killed.
+        // The request that `poll` announces is withdrawn if its caller is killed, so the read must not block.
         ioctl_fionbio(device, true)?;
         Ok(Self {
             device,
@@ -133,11 +133,11 @@ impl Requests {
             }
             _ => {}
         }
-        let is_root = word(24)? == 0;
+        let is_root_user = word(24)? == 0;
         let thread = caller::thread_with_id(word(32)?);
         let program = name_of(thread);
         // Only root gets invented attributes, because they decide none of its permissions.
-        if opcode == FUSE_GETATTR && is_root && manages_mounts(&program) {
+        if opcode == FUSE_GETATTR && is_root_user && manages_mounts(&program) {
             return Some(encode_reply(id, 0, &empty_directory()));
         }
         if let Some(errno) = self.refusal {
@@ -190,6 +190,7 @@ fn control(name: &[u8]) -> Option<String> {
 /// Returns a `struct fuse_attr_out` for a directory of root, which the kernel does not cache.
 fn empty_directory() -> [u8; 104] {
     let mut reply = [0; 104];
+    // The three fields are the inode number, the mode and the link count.
     reply[16..24].copy_from_slice(&fuser::INodeNo::ROOT.0.to_ne_bytes());
     reply[76..80].copy_from_slice(&(libc::S_IFDIR | 0o700).to_ne_bytes());
     reply[80..84].copy_from_slice(&2_u32.to_ne_bytes());

@@ -17,7 +17,7 @@ use crate::library::operations::inode::OpenFile;
 use crate::library::posix::{Allocation, Cause, CellFs, Scope, check_same_cell, require};
 use crate::pure::chunk::PIECE_SIZE;
 
-/// The most that one read or write transfers. A failed write is then no partial one.
+/// The most that one read or write transfers. It is one piece, so a write that fails has written nothing.
 pub(super) const TRANSFER_MAX: usize = PIECE_SIZE as usize;
 /// The most that one copy transfers, as in Linux.
 const COPY_MAX: u64 = 1 << 31;
@@ -145,6 +145,8 @@ impl File {
         self.fs.connection.deliver(scope, closed)
     }
 
+    /// Closes the handle, unless that was done before. The outer error is that of the wait, such as a timeout; the
+    /// inner result is that of the close.
     fn end(&mut self) -> io::Result<Result<()>> {
         self.handle.take().map_or(Ok(Ok(())), |handle| self.fs.finish("close", move |_| Ok(handle.close())))
     }
@@ -197,12 +199,13 @@ impl File {
         })
     }
 
-    /// Writes the start of `data`. Returns where it went, and its length.
+    /// Writes up to `TRANSFER_MAX` bytes of `data`. Returns the offset at which they were written, and their number.
     pub(super) fn store(&self, offset: u64, data: &[u8]) -> io::Result<(u64, usize)> {
         let handle = self.handle();
         let data = &data[..data.len().min(TRANSFER_MAX)];
         self.fs.connection.process.check()?;
         ensure(handle.mode.writes(), libc::EBADF)?;
+        // `None` stands for the end of the file.
         let at = (!handle.mode.has(libc::O_APPEND)).then_some(offset);
         let write = move |fs: &FileSystem, cell: &CellFs, file: &OpenFile, data: &[u8]| {
             cell.admit_write(fs.ids(), file, at, Some(Cause::UncheckedWrite))?;
@@ -226,6 +229,7 @@ impl File {
             }
             _ => {
                 let handle = Arc::clone(handle);
+                // A call with a limit may go on after its caller has stopped waiting, so it needs its own data.
                 let copy = data.to_vec();
                 self.fs.run_unpaced("write", move |fs| paced_write(fs, &handle, &copy))?
             }

@@ -1,4 +1,5 @@
-//! An open file's state, which its abandoned calls keep alive. It is released once, when the last of them has ended.
+//! An open file's state. A call that has timed out or was cancelled is *abandoned*: it goes on without its caller, and
+//! keeps this state alive. The file is released once, when the last such call has ended.
 
 use std::fmt;
 use std::sync::Arc;
@@ -113,6 +114,8 @@ impl Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         if self.connection.process.check().is_err() {
+            // This is a child of `fork`, which must use none of the connection's locks. The leaked references keep the
+            // destructors of the cell and the file from running.
             return std::mem::forget((Arc::clone(&self.cell), Arc::clone(&self.file)));
         }
         let unreported = &self.connection.unreported;

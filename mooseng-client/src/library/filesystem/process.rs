@@ -8,8 +8,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::{ClientError, Result};
 
-/// The connections in this address space, and the process that has made them. A lock could be copied while it is held.
+/// The number of connections in this address space. Both statics are atomics, because `fork` could copy a lock while it
+/// is held.
 static CONNECTIONS: AtomicU32 = AtomicU32::new(0);
+/// The id of the process that has made those connections.
 static CONNECTED: AtomicU32 = AtomicU32::new(0);
 
 /// The process that has a connection's threads.

@@ -84,6 +84,7 @@ impl FileSystem {
         })
     }
 
+    /// Runs a change of these objects, in the cell of the first. A change of one object names it twice.
     pub(super) fn change<T>(
         &self,
         objects: [InodeId; 2],

@@ -17,7 +17,8 @@ fn checked_name(name: &OsStr) -> io::Result<Vec<u8>> {
     ensure(!name.as_bytes().contains(&0), libc::EINVAL).map(|()| name.as_bytes().to_vec())
 }
 
-/// Fails if an object of this type cannot have the attribute; for a user attribute with `refusal`.
+/// Fails if an object of this type cannot have the attribute. A symbolic link has no ACL. Only files and directories
+/// have `user.` attributes; other types fail with `refusal`.
 fn check_type(object: &Attributes, name: &[u8], refusal: FsError) -> Result<()> {
     require(
         object.kind != FileKind::Symlink || AclKind::of_attribute(name).is_none(),

@@ -29,7 +29,7 @@ pub(crate) struct Admission {
     confined: Option<Confined>,
     /// The directory that callers mean by [`InodeId::ROOT`].
     root: InodeId,
-    /// NFS clients never repeat a change that was confirmed.
+    /// Whether the mount is exported again over NFS, whose clients never repeat a change that was confirmed.
     is_reexported: bool,
     config: Arc<ClientConfig>,
     clock: Arc<dyn Clock>,
@@ -73,6 +73,7 @@ impl Admission {
                 cell.refresh();
                 cell.gate.admit()
             });
+            // `None` means that changes are still held, after a short wait.
             if let Some(admitted) = admitted? {
                 return Ok(admitted);
             }
@@ -102,6 +103,7 @@ impl Admission {
         Ok(())
     }
 
+    /// Fails if a wait that began at `since` must end, for example after an interrupt or at the time limit.
     fn keep_waiting(&self, since: Duration, what: &'static str, why: &str) -> Result<()> {
         self.masters.check_wait()?;
         self.masters.cell().check()?;
@@ -121,7 +123,8 @@ impl Admission {
             self.keep_waiting(since, "read", "the mirror is older than max_staleness_ms")?;
             if self.clock.monotonic() >= prompt_at {
                 prompt_at = self.clock.monotonic() + PROMPT_INTERVAL;
-                // Without a prompt the next round only comes later.
+                // A round copies the primary's changes to the mirror. A failed prompt is ignored, because the next
+                // round then only comes later.
                 drop(interrupt::within(PROMPT_INTERVAL, || self.masters.admin().prompt_round()));
             }
             self.clock.sleep(POLL_INTERVAL / 2);

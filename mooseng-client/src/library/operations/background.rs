@@ -75,6 +75,7 @@ impl BackgroundWriter {
             Job::File(id, lane) => (id, lane),
             Job::Rescue(rescue) => return self.syncer.save_to_lost_and_found(&rescue),
         };
+        // `next` is the lane and the time of the file's next job; `None` if no dirty data is left.
         let next = match self.inodes.get(id).map_or(Ok(None), |inode| self.write_due(&inode)) {
             Ok(dirty_since) => dirty_since.map(|since| (Lane::Healthy, since + self.write_back.start_age)),
             Err(error) => {
@@ -157,13 +158,15 @@ impl BackgroundWriter {
         if !is_stalled || self.inodes.opens().is_open(inode.id) {
             return;
         }
-        // The cache may show a queued removal that the masters will reject.
+        // The cache may show a queued removal that the masters will reject, so only their reply proves that the file
+        // has no name.
         let is_named = self.inodes.cached_attr(inode.id).is_some_and(|(attr, _)| attr.nlink > 0);
         let fetch =
             || interrupt::within(self.masters.timers().grant_try(), || self.attrs.fetch_attr(inode.id));
         if is_named || !fetch().is_ok_and(|attr| attr.nlink == 0) {
             return;
         }
+        // The file may have been opened during the request. The guard keeps opens out until the data is dropped.
         let opens = self.inodes.opens();
         if !opens.is_open(inode.id) {
             discard::all(&mut inode.lock().file);

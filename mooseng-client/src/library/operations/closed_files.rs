@@ -1,5 +1,8 @@
 //! Writes back new files that were closed before their content reached the masters, in the background and many files
 //! per request.
+//!
+//! With masters that support it, the contents are *ordered*: they have a place in the queue of delegated operations,
+//! among the changes of names (`contents.rs`).
 
 mod contents;
 
@@ -56,7 +59,8 @@ impl ClosedFiles {
         self.distribute(due, |files, _| self.submit(files));
     }
 
-    /// Distributes due files: small files in batches, which need only the masters (`true`), and the others singly.
+    /// Passes due files to `hand`: inline files in batches, and the others singly. The flag is `true` for the batches,
+    /// which need only the masters.
     fn distribute(&self, due: Vec<InodeId>, mut hand: impl FnMut(Vec<Arc<Inode>>, bool)) {
         let mut small = Vec::new();
         for id in due {
@@ -134,7 +138,7 @@ impl ClosedFiles {
         let shared = &self.dirty_files.shared;
         let (earlier, due) = shared.take_all_except(except);
         self.distribute(due, |files, needs_masters_alone| match needs_masters_alone {
-            // The change itself also needs only the masters.
+            // The caller's change needs the masters anyway, so its thread can wait for them here.
             true => self.save(&files),
             false => self.submit(files),
         });
@@ -156,6 +160,7 @@ impl ClosedFiles {
         }
         let is_held = self.dirty_files.hold(inode.id, bytes, || self.is_delegated(inode.id));
         if is_held {
+            // The close returns before the data is saved, so the data must not overwrite another client's later writes.
             inode.lock().file.fence();
         }
         is_held
@@ -192,6 +197,8 @@ impl ClosedFiles {
             self.small_files.end_content(inode, file, SmallOutcome::Withdrawn, begun);
         }
         loop {
+            // Each revocation of locks raises this count. If one refuses the batch, the loop repeats without the files
+            // that it has fenced.
             let since = self.masters.revocations.fences();
             for (inode, file) in waiting.extract_if(.., |(inode, file)| file.is_fenced(inode)) {
                 self.small_files.end_content(

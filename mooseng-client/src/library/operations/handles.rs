@@ -162,6 +162,8 @@ impl Handles {
             return opened;
         }
         let is_gone = |error: &ClientError| error.is(FsError::NotFound);
+        // The file was found by a name. If it has lost all names since, `ESTALE` makes the caller look the name up
+        // again.
         self.open_with(inode, 1).map_err(|error| if is_gone(&error) { FsError::Stale.into() } else { error })
     }
 
@@ -189,11 +191,14 @@ impl Handles {
             .filter(|known| known.is_leased() && known.attr.kind == FileKind::File && known.attr.nlink > 0);
         let held = known.is_some().then(|| self.inodes.load(inode));
         self.inodes.opens().end_local(inode, known.is_some());
-        let (known, held) = known.zip(held)?;
+        let known = known?;
+        let held = held?;
         held.lock().file.apply_attributes(known.attr, known.asked, self.meta_cache.next_stamp());
         Some(self.opened(held, known.attr))
     }
 
+    /// Opens a file at the masters. Fails with `ESTALE` if it has fewer than `links_min` names, unless it is an unnamed
+    /// file that may still be linked.
     fn open_with(&self, inode: InodeId, links_min: u32) -> Result<Arc<OpenFile>> {
         self.await_leases()?;
         let number = self.inodes.opens().begin(inode);
@@ -223,7 +228,7 @@ impl Handles {
         }
         held.may_be_capable.fetch_or(!attr.no_xattrs, Ordering::AcqRel);
         let mut core = held.lock();
-        // Opening a changed file drops its pages at once.
+        // Opening a changed file drops its pages at once, so the record of another client's change is cleared.
         core.file.take_foreign_change();
         let pages = core.file.opened(self.inodes.remembered(held.id));
         let visible = core.visible().unwrap_or(attr);

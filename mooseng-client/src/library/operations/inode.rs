@@ -67,7 +67,7 @@ pub(crate) struct Inode {
     pub(crate) has_skipped_flush: AtomicBool,
     /// [`File::foreign_changes`] when the masters last granted a lock.
     pub(crate) changes_at_lock: AtomicU64,
-    /// How often its handles were fenced.
+    /// How often its handles were fenced: made to fail, because the file's locks were revoked.
     fences: AtomicU64,
     /// The file has been read, so the kernel may have pages that a mapping can change.
     pub(crate) was_read: AtomicBool,
@@ -171,6 +171,7 @@ impl Core {
         self.permit.merge(permit);
     }
 
+    /// Updates the ledger if the file's risks have changed. A dirty file keeps the author that first made it dirty.
     fn record(&mut self, ledger: &Ledger) {
         let risks = self.file.risks() | (Risks::FSYNC | Risks::SYNC).when(!self.attrs.is_sent());
         if risks != self.recorded.0 {
@@ -181,6 +182,8 @@ impl Core {
         }
     }
 
+    /// Runs before each release of the lock, and passes the file's changes on: to the ledger, the write-back queue, the
+    /// buffer budget and the log.
     fn leave(&mut self, context: &InodeContext) {
         if context.masters.ledger().is_on() {
             self.record(context.masters.ledger());
@@ -190,6 +193,7 @@ impl Core {
             self.is_scheduled = true;
             context.write_back.dirtied(self.file.id(), self.file.dirty_since().unwrap_or(now));
         }
+        // These pieces may no longer be written to the file, and go to `lost+found`.
         let pieces = self.file.take_rescued();
         if !pieces.is_empty()
             && let Some(attr) = self.file.attributes()
@@ -272,7 +276,7 @@ pub struct OpenFile {
     pub(crate) skips_flush: AtomicBool,
     /// The kernel bypasses its page cache for this handle.
     pub(crate) bypasses_pages: AtomicBool,
-    /// The program did not ask for that, so the client caches what the handle reads.
+    /// The handle bypasses the page cache although the program did not ask for that, so the client caches its reads.
     pub(crate) lacks_cache: AtomicBool,
     /// Copies share its chunks however small it is.
     pub(crate) prefers_sharing: AtomicBool,

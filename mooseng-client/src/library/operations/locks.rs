@@ -40,7 +40,7 @@ const RETURNS_MAX: usize = 256;
 
 /// Receives the result of a call.
 pub(crate) type Done = Box<dyn FnOnce(Result<Option<Lock>>) + Send>;
-/// Tells whether the invalidation of a file's pages still waits for a stalled read.
+/// Returns whether the invalidation of a file's pages still waits for a stalled read.
 pub(crate) type IsDeferred = Box<dyn Fn(InodeId) -> bool + Send + Sync>;
 
 #[derive(Default)]
@@ -113,6 +113,7 @@ impl LockService {
         done: Done,
     ) {
         let acquires = matches!(kind, CallKind::Try | CallKind::Wait);
+        // A refusal is passed out of the closure, so that `done` runs without the mutex.
         let refused = self.update(|state, now| {
             if let Err(error) = self.masters.failure().check() {
                 return Some((done, error));
@@ -142,8 +143,9 @@ impl LockService {
     /// Handles a signal to a call's program. Returns `false` if there is no such call.
     pub(crate) fn interrupt(self: &Arc<Self>, id: u64) -> bool {
         self.update(|state, now| {
-            let inode = state.calls.get(&id).map(|(inode, _)| *inode);
-            inode.inspect(|inode| state.locks.interrupt(id, *inode, now)).is_some()
+            let Some(&(inode, _)) = state.calls.get(&id) else { return false };
+            state.locks.interrupt(id, inode, now);
+            true
         })
     }
 
@@ -204,7 +206,8 @@ impl LockService {
         if let Some(probe) = notice.probe {
             self.answer_probe(InodeId::from_raw(probe.inode), probe.ticket);
         }
-        // The leader asks again if it gets no answer.
+        // A survey other than 0 asks for the locks held under delegations. The leader asks again if it gets no answer,
+        // so a busy client skips it.
         if notice.survey != 0 && !self.workers.has_backlog() {
             self.submit(move |service| service.report(notice.survey));
         }
@@ -250,6 +253,7 @@ impl LockService {
         for (done, result) in replies {
             done(self.masters.failure().check().and(result));
         }
+        // Delegations that have no locks are returned in batches. Every other job gets a request of its own.
         let (idle, others): (Vec<Job>, Vec<Job>) =
             jobs.into_iter().partition(|job| job.action == Action::Return(Vec::new()));
         for batch in others.chunks(1).chain(idle.chunks(RETURNS_MAX)) {
@@ -258,6 +262,7 @@ impl LockService {
         result
     }
 
+    /// Runs the jobs of one request on a worker. `since` is the count of fences when the jobs were chosen.
     fn start(self: &Arc<Self>, jobs: Vec<Job>, since: u64) {
         let inodes: Vec<InodeId> = jobs.iter().map(|job| job.inode).collect();
         let is_started = self.submit(move |service| {
@@ -280,9 +285,11 @@ impl LockService {
         }
     }
 
+    /// Returns whether a worker will run `work`.
     fn submit(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) -> bool {
         let service = Arc::clone(self);
-        // A client that has taken a lock must be able to return it.
+        // A client that has taken a lock must be able to return it even if no new thread can start, so one worker
+        // stays.
         self.workers.keep_one().is_ok() && self.workers.try_submit(move || work(&service))
     }
 

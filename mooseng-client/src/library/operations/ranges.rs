@@ -82,6 +82,7 @@ impl Ranges {
     pub(crate) fn fallocate(&self, file: &OpenFile, offset: u64, length: u64) -> Result<()> {
         let _change = self.admission.writable()?;
         let end = end_of(offset, length)?;
+        // An empty range takes the same path as a request that the masters do not support.
         let checked = if length == 0 {
             Err(FsError::NotSupported.into())
         } else {
@@ -113,7 +114,7 @@ impl Ranges {
         }
     }
 
-    /// Serves masters that cannot allocate.
+    /// Lengthens a shorter file by setting its size, for masters of an earlier release that cannot allocate.
     fn extend_by_truncation(&self, file: &OpenFile, length: u64) -> Result<()> {
         if length > self.attrs.fetch_attr(file.inode())?.size {
             self.attr_writer.setattr(file.inode(), SetAttr { size: Some(length), ..SetAttr::default() })?;
@@ -146,6 +147,7 @@ impl Ranges {
         let end = end_of(offset, length)?;
         self.attrs.revalidate(&file.inode);
         let attr = file.inode.lock().visible();
+        // A range within a fully allocated file needs no further space.
         if attr.is_some_and(|attr| attr.allocated().is_none() && end <= attr.size) {
             return Ok(());
         }
@@ -171,7 +173,8 @@ impl Ranges {
         }
         let inode = &file.inode;
         self.fallocate_at_masters(inode, offset..end, keep_size, true)?;
-        // Only the chunks at the two ends are left, unless another client is writing.
+        // The masters have removed the chunks that the hole covers. Data is left only in the chunks at its two ends,
+        // unless another client is writing, and is punched here.
         let mut at = offset;
         while at < end {
             let map = self.reader.fetch_data_map(inode, at)?;
@@ -192,6 +195,7 @@ impl Ranges {
         keep_size: bool,
         punch: bool,
     ) -> Result<()> {
+        // The size 0 extends nothing, and the empty range punches nothing.
         let size = if keep_size { 0 } else { range.end };
         let hole = if punch { range.clone() } else { 0..0 };
         let request = || self.masters.files().fallocate(inode.id, &range, keep_size, punch);
@@ -201,7 +205,7 @@ impl Ranges {
         })
     }
 
-    /// Pauses the writes for a request that changes the file. The caller has spent the credit for it.
+    /// Pauses the writes for a request that changes the file. The caller has spent the quota credit for it.
     fn change_at_masters(
         &self,
         inode: &Arc<Inode>,

@@ -42,8 +42,8 @@ static ZEROS: [u8; PIECE_SIZE as usize] = [0; PIECE_SIZE as usize];
 /// Read-ahead abandons a master or chunkserver that sends nothing for this long.
 const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause before each search for an unreadable chunk. The masters need a moment to learn that the one they found has
-/// moved or changed.
+/// The pause before each search, in which the masters look for an unreadable chunk in a mirror or member. They need a
+/// moment to learn that the chunk which they last found has moved or changed.
 const SEARCH_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(3)];
 
 /// Whether a program waits for a read.
@@ -93,7 +93,8 @@ impl Reader {
     pub(crate) fn read(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
         let inode = &file.inode;
         inode.was_read.store(true, Ordering::Relaxed);
-        // Without a reply the cached state serves, but a removed snapshot or a lost length must not pass for the end.
+        // If the revalidation gets no reply, the read uses the cached state. It fails only for a removed snapshot
+        // (`Stale`) or a lost length (`Io`), which must not pass for the end of the file.
         if let Err(error @ ClientError::Refused(FsError::Stale | FsError::Io)) =
             self.attrs.past_own_change(inode.id, || self.attrs.try_revalidate(inode))
         {
@@ -178,6 +179,8 @@ impl Reader {
         let cache_bytes = self.config.read_ahead_bytes.min(RESIDENT_BYTES) as u64;
         let mut ahead = inode.read_ahead.lock();
         let lacks_page_cache = file.lacks_cache.load(Ordering::Relaxed);
+        // If the kernel does not cache a handle's reads, the client keeps the pieces of a file that fits its cache
+        // well.
         let keeps_pieces = lacks_page_cache && size <= cache_bytes / 2;
         let reads_whole_file = read == (0..size) && size <= PIECE_SIZE;
         if cache_bytes == 0 || !ahead.changes_rarely(content_key, now) || (reads_whole_file && !keeps_pieces)
@@ -197,6 +200,8 @@ impl Reader {
                 Err(refusal) => refusal != Refusal::Full,
             }
         };
+        // The read's own piece is cached too if it is likely to be read again: the file's pieces are kept, the kernel
+        // is repeating a failed read-ahead page by page, or a handle without the page cache has returned to the piece.
         if keeps_pieces || ahead.is_retry(&read) || (lacks_page_cache && ahead.is_repeated(&read)) {
             let start = read.start - read.start % PIECE_SIZE;
             fetch(start..size.min(start + PIECE_SIZE), None);
@@ -249,6 +254,7 @@ impl Reader {
     /// Reads a range as the file's core plans it; fewer bytes only at the end of the file.
     fn read_range(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Bytes> {
         let mut plan = self.plan(inode, offset, length, mode)?;
+        // A plan with many spans, as patches cause, is first tried with fewer and larger requests.
         if plan.base.len() > 2 {
             match self.read_gathered(inode, &plan, mode) {
                 Ok(Some(bytes)) => return Ok(bytes),
@@ -332,11 +338,12 @@ impl Reader {
         let Some(pause) = pauses.next() else { return result };
         self.back_off(pause)?;
         let found = match self.masters.files().locate_unreadable(inode.id, range.index) {
-            // The mount's time limit has ended the search.
+            // Here `LeaseHeld` means that the search was still in progress at the mount's time limit.
             Err(error) if error.is(FsError::LeaseHeld) => return result,
             found => found?,
         };
         let failed = source.chunk.chunk;
+        // The search has found nothing new: the chunk that failed is the file's own, and the masters name no other.
         if failed.cell() == inode.id.cell() && found.is_none_or(|chunk| chunk.includes(failed)) {
             return result;
         }
@@ -345,8 +352,8 @@ impl Reader {
     }
 
     /// Reads at most 1 MiB of one chunk from any copy that can serve it. Returns `None` if the range has been
-    /// truncated, overwritten or stored differently meanwhile, so that the read needs a new plan.
-    /// `source` follows the chunk's location.
+    /// truncated, overwritten or stored differently meanwhile, so that the read needs a new plan. If the chunk moves,
+    /// `source` is updated to its new location.
     fn read_from_copies(
         &self,
         inode: &Inode,

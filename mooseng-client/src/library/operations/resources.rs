@@ -22,7 +22,8 @@ use crate::{ClientError, Result};
 
 /// How long to look for a leader at the start.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each storage class of a cell can always use this fraction of the smallest span, even if stalled files have filled the buffer.
+/// Each storage class of a cell can always buffer one in this many bytes of `SPAN_MIN`, or of a smaller write buffer,
+/// even if stalled files have filled the buffer.
 const GUARANTEED_SHARE: usize = 8;
 /// Bytes of read buffers kept for reuse, in addition to read-ahead data.
 const KEPT_BYTES: usize = 32 << 20;
@@ -76,6 +77,7 @@ impl Resources {
         let read_bytes = options.config.read_ahead_bytes;
         let identity =
             Identity::of(&options, Credentials::open(&options, key)?, &*entropy, Arc::clone(&clock));
+        // The masters that this host remembers are added. If that changes the list, those that respond go first.
         if known_masters::extend(&mut options.config.masters, identity.credentials.remembered.reload()) {
             prefer_responding(&mut options.config.masters, &identity.caller_of_masters(0, 0));
         }

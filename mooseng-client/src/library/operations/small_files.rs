@@ -30,6 +30,7 @@ struct PackedWrite {
 struct Unstored<'a> {
     slot: HeldSlot,
     data: Bytes,
+    /// The field of the file's content that receives `slot` once the chunk is written.
     stored: &'a mut Option<HeldSlot>,
 }
 
@@ -83,6 +84,7 @@ impl SmallFiles {
     pub(crate) fn refresh_content(&self, inode: &Inode, file: &mut SmallFile) {
         let mut core = inode.lock();
         if file.change.is_some() {
+            // The earlier change ends as unsent, so that the new one includes it.
             core.attrs.end(false);
         }
         file.change = core.attrs.begin();
@@ -106,6 +108,8 @@ impl SmallFiles {
         }
     }
 
+    /// Reserves a chunk id for a packed content that is not stored yet. `None` for any other content, or without a free
+    /// id.
     fn assign_chunk<'a>(&self, file: &'a mut SmallFile) -> Option<Unstored<'a>> {
         let SmallContent::Packed { job, class, stored: stored @ None } = &mut file.content else {
             return None;
@@ -136,6 +140,7 @@ impl SmallFiles {
                 // The channel has room for every result, and the receiver waits for all.
                 move || drop(sender.send((run, this.write_packed(&write))))
             };
+            // This thread sends the last request itself, and any that no worker takes.
             if number + 1 == runs.len() || !self.reservations.workers.try_submit(job) {
                 is_written[run].fill(self.write_packed(&write));
             }

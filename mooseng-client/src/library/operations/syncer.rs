@@ -1,4 +1,7 @@
 //! Makes all accepted changes durable: for `syncfs(2)`, and before a switch of the primary.
+//!
+//! *Fenced data* is dirty data that may no longer be written to its file, for example after a conflict with another
+//! client. It is saved in `lost+found` (`rescue.rs`).
 
 mod rescue;
 
@@ -107,6 +110,7 @@ impl Syncer {
     /// Saves fenced data, and fails if there are losses that have not been reported yet.
     pub(crate) fn report_losses(&self) -> Result<()> {
         self.save_rescued();
+        // Every loss is taken, so that one call reports them all, although it returns only one.
         let loaded =
             self.inodes.all().into_iter().filter_map(|inode| inode.lock().file.take_unreported_loss());
         let loss = loaded.last().or(self.inodes.kept_losses().take_unreported());
@@ -114,8 +118,9 @@ impl Syncer {
         loss.map_or(Ok(()), Err)
     }
 
-    /// Saves everything before the cell becomes a mirror, and has the outcome acknowledged. `write_back_pages` runs while
-    /// changes are still admitted, because the kernel may lock a page for a held write.
+    /// Saves everything before the cell becomes a mirror, and leaves the outcome with the gate, to be reported to the
+    /// masters. `write_back_pages` runs while changes are still admitted, because a held write may have locked a page
+    /// that the write-back needs.
     pub(crate) fn flush_for_switch(&self, attempt: u64, write_back_pages: impl FnOnce()) {
         let gate = &self.masters.cell().gate;
         tracing::info!(
@@ -123,6 +128,7 @@ impl Syncer {
             "the cell is about to stop accepting changes; flushing and holding changes"
         );
         write_back_pages();
+        // While `alone` lives, only this thread may make changes. Without it the attempt or the wait has ended.
         let Ok(Some(alone)) = gate.drain(attempt) else { return gate.end_flush(None) };
         let saved = self.save_all().inspect_err(|error| {
             tracing::error!(cell = self.masters.cell().id.raw(), %error, "failed to flush before the switch");

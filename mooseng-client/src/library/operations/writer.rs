@@ -83,6 +83,7 @@ impl Writer {
             return Ok(());
         }
         match offset {
+            // The write only overwrites data if the next hole, or the file's end, is not before the write's end.
             Some(offset) if self.reader.seek_hole(file, offset)? >= Some(offset.saturating_add(length)) => {
                 Ok(())
             }
@@ -140,7 +141,8 @@ impl Writer {
         self.check_growth(file, None, data.len() as u64)?;
         let _spent = self.quotas.for_write(&file.inode, None, data.len() as u64)?;
         let inode = &file.inode;
-        // Without a write lease, a grant must follow, and other clients are likely to append too.
+        // The size is refreshed only under a write lease. Without one, a grant must follow anyway, and other clients
+        // are likely to append too.
         let has_lease = inode.lock().file.has_servers();
         let is_current = has_lease && self.reader.attrs.make_current(inode.id);
         let mut begins = None;
@@ -173,6 +175,7 @@ impl Writer {
     /// Implements [`Client::flush`](crate::Client::flush).
     pub(crate) fn flush(&self, file: &OpenFile) -> Result<()> {
         let wrote = file.take_wrote();
+        // While the background write-back is behind, a writer's close syncs the file itself.
         let must_sync = wrote && self.write_back.is_behind();
         if !must_sync && self.closed_files.defer_write_back(&file.inode) {
             return self.flush_result(file, wrote, Ok(()), Syscall::Close);

@@ -69,8 +69,8 @@ impl<T: AsRef<CellFs>> Cells<T> {
         })
     }
 
-    /// Retires the cells that have been `removed`, and has `tick_locks` run the timers of all. To be called several times
-    /// a second.
+    /// Retires the cells that have been removed, and calls `removed` for each. Then has `tick_locks` run the timers of
+    /// all cells. A retired cell is kept only while it has fenced programs. To be called several times a second.
     pub(crate) fn tick(&self, removed: impl Fn(&T), tick_locks: impl Fn(&T)) {
         let others = self.others.read().clone();
         for (cell, state) in

@@ -18,8 +18,9 @@ impl CellFs {
         })
     }
 
-    /// Fails for a program that has lost a lock in this cell, wherever its change goes. One that `holds_lock` during a
-    /// switch waits, because the successor grants locks before this client hears of it.
+    /// Fails for a program that has lost a lock in this cell, whichever cell its change goes to. A program that
+    /// `holds_lock` during a switch of the primary waits, because the new primary grants locks before this client
+    /// learns of the switch.
     pub(crate) fn check_cell_role(
         &self,
         namespace: &Namespace,

@@ -88,6 +88,7 @@ impl CellFs {
         let node = self.check_create(ids, parent, node)?;
         let is_exclusive = mode.has(libc::O_EXCL);
         let (attr, file) = self.client.handles.create(parent, name, &node, is_exclusive, umask)?;
+        // Only a file that existed before has attributes from its open.
         let Some((existing, _)) = file.at_open() else { return Ok((attr, file)) };
 
         // Only the right to create was checked. Without the checks of an open, the caller could write a file that
@@ -133,7 +134,7 @@ impl CellFs {
     }
 
     fn close_refused(&self, file: &OpenFile) {
-        // The reply would have been the one to invalidate old pages.
+        // The reply to a successful open would have invalidated the kernel's old pages, so that is done here instead.
         self.client.stale_pages.note(file.inode());
         interrupt::masked(|| self.client.release(file));
     }

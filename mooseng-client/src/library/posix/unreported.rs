@@ -80,7 +80,8 @@ impl Unreported {
         self.appends.lock().insert(handle, data.to_vec());
     }
 
-    /// Whether this append retries such an append, so that its data is in the file already.
+    /// Whether this append repeats the one that `keep_append` has recorded, so that its data is in the file already.
+    /// The record is removed in either case.
     pub(crate) fn take_append(&self, handle: u64, data: &[u8]) -> bool {
         self.appends.lock().remove(&handle).is_some_and(|appended| appended == data)
     }

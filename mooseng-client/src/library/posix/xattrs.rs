@@ -56,7 +56,8 @@ impl CellFs {
         self.check_set_xattr(ids, inode, kind.attribute(), value.is_empty())?;
         self.client.attr_writer.set_acl(inode, kind, value, |attr| {
             let caller = ids.capabilities_over(attr);
-            // On a directory the bit confers no privilege, so a caller with unknown groups keeps it.
+            // Returns whether the set-group-ID bit may stay. On a directory that bit confers no privilege, so a caller
+            // with unknown groups keeps it.
             caller.acts_as_member
                 || caller.groups.contains(&attr.gid)
                 || ids.is_hidden() && attr.kind == FileKind::Directory

@@ -39,7 +39,8 @@ impl MetaCache {
     }
 
     /// Returns the attributes and ACLs that the masters will give a new object in this directory, or `None` if the
-    /// directory has a default ACL that is not cached.
+    /// directory has a default ACL that is not cached. A default ACL overrides the umask, so it restores `umasked`, the
+    /// bits that the umask has removed.
     pub(super) fn inherited(
         &self,
         directory: &Attributes,

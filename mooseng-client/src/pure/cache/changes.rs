@@ -21,7 +21,7 @@ pub struct RequestStamp {
 #[derive(Debug)]
 pub(crate) struct Changes {
     retention: Duration,
-    /// The current and the previous period.
+    /// The stamp of each object's last change, in the current period of `retention` and in the previous one.
     stamps: [HashMap<InodeId, u64>; 2],
     period_start: Duration,
     /// The stamp that applies to all objects after an overflow.
@@ -55,8 +55,8 @@ impl Changes {
     /// Whether the reply to a request made at `requested_at` may lack a change of this object.
     pub(crate) fn is_since(&self, inode: InodeId, requested_at: RequestStamp, now: Duration) -> bool {
         let is_too_old = now.saturating_sub(requested_at.at) >= self.retention;
-        let at = self.stamps.iter().filter_map(|stamps| stamps.get(&inode)).copied().fold(self.all, u64::max);
-        is_too_old || at >= requested_at.stamp
+        let changed_at = self.stamps.iter().filter_map(|stamps| stamps.get(&inode)).copied().fold(self.all, u64::max);
+        is_too_old || changed_at >= requested_at.stamp
     }
 }
 

@@ -1,4 +1,7 @@
 //! Updates the metadata cache after changes that this client has made through the masters.
+//!
+//! In each method, `begun` is when the change was requested, and `stamp` and `now` are when its reply is recorded. A
+//! reply is *late* if the object may have changed again since `begun`.
 
 use std::time::Duration;
 
@@ -55,7 +58,7 @@ impl MetaCache {
             object.attr = None;
             object.acls = None;
         }
-        // The order of two concurrent changes is unknown.
+        // The order of two concurrent changes is unknown, so a late reply is not cached.
         if !is_late && let Some(reply) = reply {
             self.put_local(reply, begun, stamp, now);
         }

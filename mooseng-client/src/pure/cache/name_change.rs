@@ -43,6 +43,7 @@ impl NameChange {
 
     /// After a removal.
     pub fn removed(place: (InodeId, &FileName), post_op: Option<PostOpAttrs<Attributes>>) -> Self {
+        // Masters of an earlier release do not list the removed object in `others`, so their reply is incomplete.
         let post_op = post_op.filter(|post_op| !post_op.others.is_empty());
         Self { names: vec![dentry(place, Target::Nowhere)], post_op, created: None }
     }
@@ -55,6 +56,7 @@ impl NameChange {
         old_name: OldName,
         post_op: Option<PostOpAttrs<Attributes>>,
     ) -> Self {
+        // As in `removed`, a reply without `others` is incomplete.
         let post_op = post_op.filter(|post_op| !post_op.others.is_empty());
         let is_confirmed =
             |inode: &InodeId| post_op.as_ref().is_some_and(|post_op| post_op.others.contains(inode));

@@ -53,6 +53,7 @@ pub(crate) struct DirPrefetch {
 struct Dir {
     /// When the prefetched entries expire.
     until: Duration,
+    /// The lookups that needed a request, and how many of them found no such name.
     lookups: u32,
     absent: u32,
     hits: u32,
@@ -84,7 +85,9 @@ impl Dir {
         if self.lookups < LOOKUPS_MIN {
             return None;
         }
+        // Each useless listing halves what a negative lookup justifies.
         let per_miss = ENTRIES_PER_MISS.checked_shr(self.wasted).unwrap_or(0);
+        // The negative lookups justify the whole listing. It is fetched at one page per lookup.
         if names.is_some_and(|names| u64::from(self.absent) * per_miss >= names) {
             if self.paged_after == self.lookups {
                 return None;
@@ -92,6 +95,8 @@ impl Dir {
             self.paged_after = self.lookups;
             return Some(Wanted { cookie: self.cookie.take()?, entries_max: PAGE_AFTER_MISS });
         }
+        // `worth` is the number of entries that the successful lookups and the hits justify. The next page is due once
+        // that is at least twice the number fetched so far.
         let found = self.lookups - self.absent;
         let for_lookups = ENTRIES_PER_LOOKUP * found;
         let for_hits = ENTRIES_PER_HIT * self.hits;

@@ -174,6 +174,7 @@ pub struct SyncJob {
     pub exists: bool,
     /// Whether to sync to disk; otherwise only the version is adopted.
     pub durable: bool,
+    /// The number of changes that were confirmed under the lease when the sync began, which it covers.
     pub(crate) covers: u64,
     /// For a patch, the ranges that the sync covers.
     pub(crate) written: ByteRanges,
@@ -194,12 +195,14 @@ pub struct InlineJob {
 pub struct CommitJob {
     /// The commit to send to the masters.
     pub commit: Commit,
+    /// The lease of each chunk of the commit, and the number of its last change that the commit covers.
     pub(crate) leases: Vec<(LeaseKey, u64)>,
     /// The block changes of each chunk of the commit.
     pub(crate) blocks: Vec<BlockChanges>,
     /// Whether this is the final commit, which includes size and time.
     pub(crate) is_final: bool,
-    /// The lease whose tail the commit should open, and the delegation that was held before it.
+    /// The lease whose chunk the commit should make an open tail, and the delegation that was held before it. While a
+    /// tail is open, only its copies record the file's length (docs/design/synced-appends.md).
     pub(crate) tail: Option<(LeaseKey, DelegationId)>,
     /// To be set from the reply. While it is unset, every `fdatasync` of an append commits.
     pub is_tail_open: bool,

@@ -1,4 +1,5 @@
-//! The bounds of the length that the kernel has for a file. It may discard any reply, so the mount rarely knows that length.
+//! The bounds of the length that the kernel has for a file: the *floor* and the *ceiling*. The kernel may discard the
+//! length in any reply, so the mount rarely knows it exactly (docs/design/kernel-cache.md).
 
 use std::ops::RangeInclusive;
 
@@ -14,13 +15,14 @@ enum Basis {
     Unrecorded,
     /// It has presumably applied the first length of this record.
     Assumed,
+    /// The floor rests on no assumption.
     Certain,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Length {
     basis: Basis,
-    /// The lower bound. Attributes only lower it.
+    /// The lower bound. A reply with attributes may be discarded, so it can lower the floor but not raise it.
     floor: u64,
     /// The floor at the last call that had the kernel's lock on the file. The next such call can have seen no less.
     locked_floor: u64,
@@ -28,9 +30,9 @@ pub(crate) struct Length {
     ceiling: u64,
     /// The length that the kernel probably has.
     probable: u64,
-    /// Whether that exceeded the file's last known size.
+    /// Whether `probable` exceeded the file's last known size.
     is_too_long: bool,
-    /// Whether a write since the last short read may have made the kernel ignore it.
+    /// Whether a local write since the last short read may make the kernel ignore the end that such a read shows.
     is_disturbed: bool,
 }
 
@@ -63,7 +65,7 @@ impl Length {
         self.raise_ceiling(size);
     }
 
-    /// Records the reply to a `SETATTR`.
+    /// Records the reply to a `SETATTR`, which the kernel always applies.
     pub(super) fn set(&mut self, size: u64) {
         self.floor = size;
         self.locked_floor = size;
@@ -71,7 +73,7 @@ impl Length {
         self.is_too_long = false;
     }
 
-    /// Records an open for which the kernel has checked undisturbed attributes.
+    /// Records an open whose attributes the kernel has too: no recent change can have made it discard them.
     pub(super) fn confirm(&mut self, size: u64) {
         self.start_at(size);
         self.ceiling = size;
@@ -128,6 +130,7 @@ impl Length {
         let needs_lowering = self.is_too_long || self.ceiling == UNKNOWN;
         self.lower_floor(end);
         let was_disturbed = std::mem::take(&mut self.is_disturbed);
+        // The read shows the true end and no write has interfered, so the kernel probably lowers its length to it.
         if end == size && !was_disturbed {
             self.probable = self.probable.min(size);
             self.is_too_long = false;
@@ -140,7 +143,8 @@ impl Length {
 
     /// Returns the lengths that the kernel may have had at the start of a truncation that has just arrived.
     pub(crate) fn begin_truncation(&mut self) -> RangeInclusive<u64> {
-        // A raise may have overtaken this request, but not the next one.
+        // The truncation may have read the length before a raise that `floor` already includes, so its bound is
+        // `locked_floor`. The next call with the kernel's lock comes after that raise.
         let lowest = std::mem::replace(&mut self.locked_floor, self.floor);
         lowest..=self.ceiling
     }
@@ -151,7 +155,8 @@ impl Length {
         if has_floor && self.floor < size { Some(self.floor) } else { None }
     }
 
-    /// Whether the kernel has had a greater length that this record has seen from its start.
+    /// Whether the kernel was given a length greater than `size`. Only a record with a certain basis and a known
+    /// ceiling can show that.
     pub(super) fn was_greater_than(&self, size: u64) -> bool {
         self.basis == Basis::Certain && self.ceiling != UNKNOWN && self.ceiling > size
     }
@@ -165,6 +170,7 @@ impl Length {
         self.is_too_long
     }
 
+    /// Takes `size` as the floor if it is the first length of this record.
     fn start_at(&mut self, size: u64) {
         self.basis = match self.basis {
             Basis::New => Basis::Certain,

@@ -64,11 +64,11 @@ enum Rule {
     TruncationAwaitsRaise,
 }
 
-/// How long the programs take, compared with `APPLY_TIME`.
+/// How long the programs take, compared with `APPLY_TIME`, the delay of a drop after a short read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Pace {
     Any,
-    /// They end before a later drop begins.
+    /// The programs end before a delayed drop begins.
     Fast,
 }
 

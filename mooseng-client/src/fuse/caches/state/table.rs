@@ -24,7 +24,8 @@ pub(crate) struct Table {
     unrecorded_until: Option<Duration>,
     /// Until this time an object without a record may have just changed.
     suspect_until: Duration,
-    /// Whether an earlier process has sent those attributes. An open may have waited any time for this process.
+    /// Whether an earlier process of the mount has sent the unrecorded attributes. An open may have waited for this
+    /// process for any length of time, so `unrecorded_until` does not bound their use.
     is_inherited: bool,
 }
 
@@ -55,8 +56,9 @@ impl Table {
         })
     }
 
-    /// Evicts some closed objects. One that is in use goes only if that frees too little, since the table must then doubt
-    /// all objects without a record.
+    /// Evicts some closed objects, preferably idle ones: those that have not just changed and whose attributes the
+    /// kernel no longer caches. Evicting any other extends `unrecorded_until` or `suspect_until`, which apply to all
+    /// objects without a record.
     fn evict(&mut self, now: Duration) {
         let is_idle = |state: &ObjectState| {
             state.suspect_until < now && state.sent.until().is_none_or(|until| until < now)

@@ -1,5 +1,6 @@
-//! The pages that the kernel may hold without content, after a partial write or a refused read. It reads those
-//! synchronously, in folios of any size, and passes an error on to the program.
+//! The pages that the kernel may hold without content, after a partial write or a refused read. The kernel reads such
+//! pages synchronously, in folios of any size, and passes an error on to the program. The mount must therefore not
+//! mistake their reads for read-ahead, which it may refuse.
 
 use std::ops::Range;
 
@@ -11,6 +12,7 @@ pub(super) struct Unfilled {
     written_folio_max: u64,
     /// One range around all refused reads.
     refused: Range<u64>,
+    /// Counts the additions, so that the end of a drop can detect those made since its start.
     additions: u32,
 }
 

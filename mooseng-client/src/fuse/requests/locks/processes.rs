@@ -7,7 +7,8 @@ use mooseng_env::procfs;
 use mooseng_types::InodeId;
 use parking_lot::{Mutex, MutexGuard};
 
-/// How long results are kept, which also bounds their number. The kernel reuses a thread's id only after all others.
+/// How long results are kept, which also bounds their number. The kernel reuses a thread's id only after all other ids,
+/// so a result is unlikely to describe another thread within this time.
 const KEPT_FOR: Duration = Duration::from_millis(500);
 const ANCESTORS_MAX: usize = 64;
 
@@ -33,8 +34,8 @@ impl Processes {
         known
     }
 
-    /// Whether `/proc` shows that a thread has one of these files open. They are not in the root cell, so their numbers
-    /// are beyond those of local file systems.
+    /// Whether `/proc` shows that a thread has one of these files open. It compares only inode numbers. That suffices
+    /// because the files are not in the root cell, so their numbers are beyond those of local file systems.
     pub(super) fn has_open(&self, thread: u32, files: BTreeSet<InodeId>, now: Duration) -> bool {
         if self.known(now).unopened.get(&thread) == Some(&files) {
             return false;
@@ -51,7 +52,8 @@ impl Processes {
         is_open
     }
 
-    /// Returns a thread's process, if `/proc` tells. Both are 0 outside the mount's pid namespace.
+    /// Returns a thread's process; `None` if `/proc` does not show it. A caller outside the mount's pid namespace has
+    /// thread 0, and gets process 0.
     pub(super) fn of(&self, thread: u32, now: Duration) -> Option<u32> {
         if thread == 0 {
             return Some(0);
@@ -59,7 +61,7 @@ impl Processes {
         if let Some(process) = self.known(now).processes.get(&thread) {
             return *process;
         }
-        // All changes need the mutex, so none may wait for `/proc` with it.
+        // Every request that changes something needs the mutex, so it is not held during this read, which may wait.
         let process = status_number(thread, "Tgid:");
         self.known(now).processes.insert(thread, process);
         process

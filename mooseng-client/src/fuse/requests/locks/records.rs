@@ -20,6 +20,8 @@ impl LockHandle {
         let owner = self.owner;
         let handle = self.handle.0;
         let closes_silently = self.closes_silently;
+        // Each sibling gets a record. So does the call's own descriptor, even if it is `None`, so that there is always
+        // one.
         let own = self.descriptor.as_ref().map(|descriptor| (descriptor.encode(), true));
         let watched = self.siblings.iter().map(|sibling| Some((sibling.encode(), false))).chain([own]);
         let record = |watched| Record::LockUse(LockUse { inode, owner, handle, closes_silently, watched });
@@ -37,7 +39,7 @@ impl LockUsers {
             Some(at) => uses.swap_remove(at),
             None => LockHandle::new(owner, FileHandle(handle), closes_silently),
         };
-        // The ledger does not say whether a close is on its way.
+        // The ledger does not record whether a descriptor of the handle has been closed, so this assumes that one has.
         lock_use.is_flushed = true;
         match watched {
             Some((words, true)) => lock_use.descriptor = Some(Descriptor::decode(words)),

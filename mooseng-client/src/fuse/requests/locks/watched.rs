@@ -10,7 +10,8 @@ use super::descriptor::Descriptor;
 use super::{Files, LockUsers};
 use crate::fuse::serving::inspections::{Inspections, Subject};
 
-/// A descriptor to check. The check runs without the mutex of the files, because `/proc` may wait and every close needs it.
+/// A descriptor to check. The check runs without the mutex `LockUsers::files`, because a read of `/proc` may wait and
+/// every close needs that mutex.
 #[derive(Debug)]
 struct Watched {
     inode: InodeId,
@@ -39,7 +40,7 @@ impl LockUsers {
         }
     }
 
-    /// Checks the descriptors of a file at once. An owner without locks is checked only as the caller.
+    /// Checks the descriptors of a file on this thread: those of `caller`, and those of the owners that have locks.
     pub(super) fn check_descriptors(&self, inode: InodeId, caller: Option<LockOwner>) {
         self.release_closed(self.watched(inode, caller));
     }
@@ -65,7 +66,8 @@ impl LockUsers {
                 continue;
             }
             let mut files = self.files.lock();
-            // A later call has checked the descriptor itself, and its lock must stay.
+            // If the owner has made another call meanwhile, that call has checked the descriptor itself, and the lock
+            // that it took must stay.
             if last_call(&files, inode, owner) == call {
                 self.close(&mut files, inode, owner, Box::new(drop));
             }

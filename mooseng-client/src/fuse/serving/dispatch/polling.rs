@@ -11,8 +11,9 @@ const PAUSE_MAX: u32 = 64;
 /// The polling backoff state.
 #[derive(Debug, Default)]
 pub(crate) struct Polling {
+    /// The longest time of one poll; zero turns polling off.
     limit: Duration,
-    /// Replies without a poll after the next unsuccessful one.
+    /// How many replies will get no poll if the next poll finds no request.
     pause: u32,
     /// Replies left in the current pause.
     remaining: u32,

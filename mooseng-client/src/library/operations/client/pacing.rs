@@ -7,7 +7,7 @@ use crate::library::operations::Client;
 use crate::runtime::throttle::AfterWait;
 
 impl Client {
-    /// Waits for a limit, unless a front end has done so. That may hold locks by now.
+    /// Waits for a rate limit, unless the client has a front end. That has waited already, and may hold locks by now.
     pub(super) fn pace(&self, resource: Resource, cost: u64) -> Result<()> {
         let throttle = self.masters.throttle();
         if throttle.has_front_end() {

@@ -26,7 +26,7 @@ impl Directories {
         };
         match found {
             Ok((reply, parent_leased)) => {
-                // The cache must have only the names that a listing has.
+                // The cache must have only the names that a listing has, and the directory of snapshots is not listed.
                 if !(is_unlisted(name) && reply.attr.is_in_snapshot()) {
                     insert_name(Target::To(reply.attr.inode), parent_leased);
                 }
@@ -47,7 +47,8 @@ impl Directories {
         self.attrs.follower_lookup(parent, name)?.map_or_else(|| self.lookup_current(parent, name), Ok)
     }
 
-    /// Like `lookup_cached`, but never from a follower.
+    /// Like `lookup_cached`, but never from a follower. The duration is how long a cached result stays valid. It is
+    /// `Duration::MAX` for a reply that the leader has just sent, and zero for a name that no listing has.
     pub(crate) fn lookup_current(&self, parent: InodeId, name: &FileName) -> Result<(Attributes, Duration)> {
         if is_unlisted(name) {
             return Ok((self.lookup(parent, name)?, Duration::ZERO));

@@ -1,4 +1,6 @@
 //! Sends a file's pieces on the `flush` threads, as many at once as the window allows.
+//!
+//! The window limits how much data the client has in flight to the chunkservers. All files share it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,8 +53,8 @@ impl Executor {
         self.run_watched(inode, flush, WaitLimit::Slice, widen)
     }
 
-    /// Asks for another thread while pieces wait. That one does the same before it sends, so all pieces that waited for a
-    /// lease leave within one round trip.
+    /// Asks for another thread while pieces wait. That thread does the same before it sends, so all pieces that waited
+    /// for a lease leave within one round trip.
     pub(super) fn add_sender(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead, file: &File) {
         if send.has_work(file) {
             self.send_ahead(inode, send);

@@ -20,8 +20,11 @@ impl Handles {
     pub(crate) fn lookup_and_retain(&self, parent: InodeId, name: &FileName) -> Result<Attributes> {
         let mut attr = self.dirs.lookup(parent, name)?;
         for _ in 0..TRIES {
-            match (attr.kind != FileKind::Directory).then(|| self.retain(attr.inode)) {
-                Some(Err(error)) if error.is(FsError::NotFound) => attr = self.dirs.lookup(parent, name)?,
+            if attr.kind == FileKind::Directory {
+                break;
+            }
+            match self.retain(attr.inode) {
+                Err(error) if error.is(FsError::NotFound) => attr = self.dirs.lookup(parent, name)?,
                 // The next request reports any other error.
                 _ => break,
             }

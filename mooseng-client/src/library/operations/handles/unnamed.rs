@@ -9,7 +9,8 @@ use crate::Result;
 use crate::common::types::NewNode;
 use crate::library::operations::inode::OpenFile;
 
-/// Attempts to create a file while the session keeps listing its open files.
+/// Attempts to create a file. One fails if the session is resumed meanwhile, which sends the leader a list of the open
+/// files.
 const CREATE_TRIES: u32 = 16;
 
 impl Handles {
@@ -43,7 +44,8 @@ impl Handles {
                 self.check_lease(created.attr.inode, had_expired);
                 return Ok((created.attr, file));
             }
-            // A list of open files lacked this one, so a new leader may be reaping it. It is still empty.
+            // A list of open files was taken during the create and lacked this one, so a new leader may be reaping the
+            // file. It is still empty, so the next attempt creates another.
             opens.closed(created.attr.inode);
         }
         tracing::warn!(%parent, "failed to create an unnamed file: the session was resumed during every attempt");

@@ -82,7 +82,8 @@ impl LockCaches {
         Ok(outcome)
     }
 
-    /// Commits the file and the files that are closed. The request that follows flushes the queued names.
+    /// Commits the file and the closed files, before a lock leaves this client. `with_mappings` includes the dirty
+    /// pages of memory mappings. The lock request that follows flushes the queued names.
     fn publish(&self, id: InodeId, with_mappings: bool) -> Result<()> {
         self.closed_files.flush_closed(None)?;
         let Some(inode) = self.inodes.get(id) else { return Ok(()) };
@@ -112,7 +113,9 @@ impl LockCaches {
             let await_change = AwaitChange::new(&inode.lock().file, self.clock.monotonic());
             self.executor.run(&inode, await_change)?;
             let changes = inode.lock().file.foreign_changes();
-            if inode.changes_at_lock.swap(changes, Ordering::AcqRel) != changes
+            let changes_at_last_lock = inode.changes_at_lock.swap(changes, Ordering::AcqRel);
+            // If another client has changed the file since, the kernel's pages and length may be old.
+            if changes_at_last_lock != changes
                 && let Some(kernel) = self.meta_cache.kernel_leases()
             {
                 let length = || inode.lock().file.size();
@@ -122,6 +125,7 @@ impl LockCaches {
                 kernel.raise_length(id, before, length);
             }
         }
+        // After this pass of the invalidating thread, the kernel has no names or attributes from ended leases.
         let pass = self.meta_cache.pass_needed();
         while !self.meta_cache.await_pass(pass, POLL_INTERVAL) {}
         self.await_pages(id);

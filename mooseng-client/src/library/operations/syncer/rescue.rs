@@ -1,4 +1,6 @@
 //! Copies fenced dirty data into `lost+found`, as a sparse file that has each piece at its original offset.
+//!
+//! Data is *fenced* if it may no longer be written to its own file; `CAUSE` lists the reasons.
 
 use mooseng_types::{CellId, FileKind, FileName, InodeId};
 

@@ -30,7 +30,8 @@ impl Writer {
             }
             self.masters.check_wait()?;
             let waited = self.clock.monotonic().saturating_sub(start);
-            // A flush ends only when nothing is in flight, which would empty the window.
+            // A file that is being sent in the background frees space by itself. A flush would end only when nothing is
+            // in flight, and so leave the link idle.
             if waited < STREAM_WAIT && inode.lock().file.is_streaming() {
                 self.executor.flush_in_background(inode);
                 continue;
@@ -40,22 +41,25 @@ impl Writer {
                 let last = "the write buffer stays full".to_owned();
                 return Err(ClientError::GaveUp { what: "write", after_ms, last });
             }
-            // The growing extents of many files can add up to too much.
+            // Extents that may still grow stay buffered in the first pass, and while some file's stream is freeing
+            // space. After that they are sent too, because those of many files can fill the buffer.
             let is_streaming = |other: &Arc<Inode>| other.lock().file.is_streaming();
-            let growing = std::mem::take(&mut is_first)
-                || waited < STREAM_WAIT && self.inodes.all().iter().any(is_streaming);
+            let keeps_growing =
+                is_first || waited < STREAM_WAIT && self.inodes.all().iter().any(is_streaming);
+            is_first = false;
             // The next sync reports any failure to send.
-            self.send_all(inode, growing);
+            self.send_all(inode, keeps_growing);
             if let Some(permit) = self.acquire(inode, bytes, Duration::ZERO) {
                 return Ok(permit);
             }
             if !inode.lock().file.is_stalled() {
-                self.drain_healthy_files(growing);
+                self.drain_healthy_files(keeps_growing);
             }
         }
     }
 
-    /// Waits up to `time_limit` for space within the span of the window.
+    /// Waits up to `time_limit` for space. The span limits the buffered bytes: that of the transfer window for a
+    /// stream, and `SPAN_MIN` for a file with scattered writes.
     fn acquire(&self, inode: &Inode, bytes: usize, time_limit: Duration) -> Option<Permit> {
         let core = inode.lock();
         let group = (self.masters.cell().id, core.file.class());
@@ -65,7 +69,8 @@ impl Writer {
         inode.account.acquire(group, bytes, span_bytes, time_limit)
     }
 
-    fn drain_healthy_files(self: &Arc<Self>, growing: bool) {
+    /// Has workers send the dirty data of all files that are not stalled, with one job per file at a time.
+    fn drain_healthy_files(self: &Arc<Self>, keeps_growing: bool) {
         for inode in self.inodes.all() {
             let can_drain = {
                 let core = inode.lock();
@@ -75,7 +80,7 @@ impl Writer {
                 let this = Arc::clone(self);
                 let drained = Arc::clone(&inode);
                 let drain = move || {
-                    this.send_all(&drained, growing);
+                    this.send_all(&drained, keeps_growing);
                     drained.is_draining.store(false, Ordering::Release);
                 };
                 if !self.flushers.workers.try_submit(drain) {
@@ -85,10 +90,10 @@ impl Writer {
         }
     }
 
-    /// Sends dirty data; with `growing`, keeps extents that may still grow.
-    fn send_all(&self, inode: &Arc<Inode>, growing: bool) {
+    /// Sends dirty data; with `keeps_growing`, keeps extents that may still grow.
+    fn send_all(&self, inode: &Arc<Inode>, keeps_growing: bool) {
         let now = self.clock.monotonic();
-        let send = match growing {
+        let send = match keeps_growing {
             true => Flush::only_send(&inode.lock().file, now),
             false => Flush::new(&inode.lock().file, false, now),
         };

@@ -13,8 +13,8 @@ use crate::pure::file::plan::Span;
 
 /// The patch that is written under a lease.
 ///
-/// Only data synced on all copies is committed. The commit hides long-durable base data, which a power cut would
-/// otherwise take along with an unsynced patch.
+/// Only data synced on all copies is committed. A commit hides the base's data in the patched ranges, so a power cut
+/// that took an unsynced patch would also lose data that had long been durable.
 #[derive(Debug)]
 pub(crate) struct Patch {
     below: Arc<Located>,
@@ -50,7 +50,8 @@ impl Patch {
         self.may_have_moved
     }
 
-    /// Applies a new location. It may lack this patch, before its first commit, and any that this one hides.
+    /// Updates the chunks beneath the patch from a new location. That location may lack this patch, before its first
+    /// commit, and any chunk that this patch hides.
     pub(crate) fn located(&mut self, place: &Location) {
         self.may_have_moved = false;
         if let Location::Copies(located) = place {

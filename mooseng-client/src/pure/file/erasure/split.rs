@@ -1,4 +1,6 @@
 //! Splits a piece of an erasure-coded chunk into the blocks for each server. Pure.
+//!
+//! A *row* has one block for each data shard, and the parity is computed row by row.
 
 use std::ops::DerefMut;
 
@@ -36,6 +38,8 @@ impl<'a, M: DerefMut<Target = [u8]>> Split<'a, M> {
                 let length = row.len().min(BLOCK);
                 let parity_blocks = this.parity.iter_mut().map(|shard| &mut shard[at * BLOCK..][..length]);
                 let mut parity_blocks: Vec<&mut [u8]> = parity_blocks.collect();
+                // The coder needs blocks of equal length, so the short and missing blocks of the last row are padded
+                // with zeros.
                 let padded: Vec<Vec<u8>> = (0..usize::from(code.data()))
                     .map(|shard| row.get(shard * BLOCK..).unwrap_or_default())
                     .filter(|rest| rest.len() < length)
@@ -53,13 +57,13 @@ impl<'a, M: DerefMut<Target = [u8]>> Split<'a, M> {
     /// Returns the blocks of the shard at this zero-based index; the last may be short.
     #[must_use]
     pub fn shard(&self, position: usize) -> Vec<&[u8]> {
-        let data = usize::from(self.code.data());
-        match position.checked_sub(data) {
-            Some(position) => match self.parity.get(position) {
+        let data_shards = usize::from(self.code.data());
+        match position.checked_sub(data_shards) {
+            Some(parity_index) => match self.parity.get(parity_index) {
                 Some(shard) => shard.chunks(BLOCK).collect(),
                 None => Vec::new(),
             },
-            None => self.data.chunks(BLOCK).skip(position).step_by(data).collect(),
+            None => self.data.chunks(BLOCK).skip(position).step_by(data_shards).collect(),
         }
     }
 }

@@ -71,6 +71,7 @@ fn send_again(file: &mut File, job: &WriteJob) {
     }
 }
 
+/// Gives up all pieces of a write, and records one loss for them.
 fn drop_pieces(file: &mut File, job: &WriteJob, cause: ChunkCause) {
     for piece in &job.more {
         file.buffer.finish(piece);

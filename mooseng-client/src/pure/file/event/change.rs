@@ -62,7 +62,8 @@ pub(super) fn on_committed(
 
 /// Handles a refused commit. Unless a lease was renewed meanwhile, one of the leases is lost.
 fn on_commit_refused(file: &mut File, job: &CommitJob, refusal: FsError) {
-    // A renewal without a reply may have overtaken the commit. The next grant shows whether the lease is lost.
+    // A renewal of the lease whose reply has not arrived may have overtaken the commit. The next grant then shows
+    // whether the lease is lost.
     let may_be_renewed = job.commit.chunks.iter().any(|chunk| {
         let Some(lease) = file.leases.get(&chunk.index) else { return false };
         lease.phase != Phase::Held || !lease.is_newest((chunk.chunk, chunk.version))
@@ -76,6 +77,7 @@ fn on_commit_refused(file: &mut File, job: &CommitJob, refusal: FsError) {
         return;
     }
 
+    // A commit without leases carries only the length and the time, which its refusal loses.
     let mut has_lost_data = job.leases.is_empty();
     for (key, _) in &job.leases {
         if let Some(lease) = file.lease(*key) {
@@ -117,6 +119,8 @@ pub(super) fn on_wrote_inline(
         Err(ClientError::Refused(refusal))
             if refusal == FsError::Stale || fence::is_withdrawn(file, refusal) =>
         {
+            // The data conflicts with another client's change, or the file no longer permits it. It is saved in
+            // `lost+found`.
             file.fence.rescue([job.piece.clone()]);
             let loss = if refusal == FsError::Stale { Loss::Conflict } else { Loss::Refused(refusal) };
             discard::piece(file, &job.piece, loss);
@@ -137,7 +141,8 @@ fn on_stored_inline(file: &mut File, job: &InlineJob, attr: Attributes, at: Even
         file.mtime = None;
     }
 
-    // The attributes drop the cached content if another client has changed the file too.
+    // `take_attr` drops the cached content if another client has changed the file too. Only content that survives it is
+    // updated with this write.
     let was_cached = file.inline().is_some();
     let is_current = file.take_attr(attr, at.reply_stamp(), at.reply_stamp(), ReplyTo::LocalChange);
     if is_current && was_cached && file.inline().is_some() {
@@ -151,6 +156,7 @@ pub(super) fn on_released(
     job: &ReleaseJob,
     result: Result<(), ClientError>,
 ) -> Result<(), ClientError> {
+    // Only the release of leases that this client holds counts as a change in flight.
     file.changing &= !job.held;
     match result {
         // The file may have been removed meanwhile, or its cell demoted, and its leases have then ended.
@@ -194,7 +200,8 @@ pub(super) fn on_size_set(
     if !file.take_attr(attr, at.reply_stamp(), at.reply_stamp(), ReplyTo::LocalChange) {
         return Ok(());
     }
-    // If another client changed the file first, its content is no longer known.
+    // The cached inline content is cut to the new length. If another client changed the file first, `take_attr` has
+    // dropped that content.
     let cut = file.inline().filter(|content| attr.size <= content.len() as u64);
     match cut.map(|content| content.slice(..attr.size as usize)) {
         Some(content) => file.content.set_inline(content),

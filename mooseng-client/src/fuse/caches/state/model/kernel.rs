@@ -1,4 +1,7 @@
 //! The kernel's steps.
+//!
+//! A folio is the unit that the kernel reads and locks. A thread's request is *void* if the kernel will discard the
+//! length in its reply.
 
 use std::ops::Range;
 
@@ -138,6 +141,8 @@ impl World {
         thread.is_void = true;
     }
 
+    /// Takes the first folio of a range for a read, and requests it if it has no content. Returns `None` if the thread
+    /// has to wait.
     fn take(&mut self, thread: &mut Thread, range: Range<u64>) -> Option<()> {
         if range.start >= range.end.min(self.cache.length) {
             return Some(());
@@ -160,6 +165,8 @@ impl World {
             }
         }
         match self.cache.folios[index] {
+            // A step that waits is discarded with its effects. One that has just started read-ahead must therefore
+            // succeed, and waits in its repetition.
             Folio::Absent | Folio::Locked if !is_first_absent => return None,
             Folio::Absent | Folio::Locked => thread.then([Step::Kernel(KernelStep::Take(range))]),
             Folio::Unfilled => {
@@ -210,6 +217,7 @@ impl World {
         }
         let range = bytes_of(&folios);
         let end = range.start + data.len() as u64;
+        // A short read lowers the kernel's length, unless its request is void.
         if end < range.end.min(self.cache.length) && !thread.is_void {
             self.cache.length = end;
             self.void_requests();

@@ -58,6 +58,7 @@ impl World {
                 thread.bypasses_cache = is_unsafe && self.follows(Rule::OpenBypasses);
             }
             MountStep::ReceiveRead(folios) => {
+                // The mount receives read-ahead requests in the order in which the kernel has queued them.
                 let is_queued_ahead =
                     |other: &Thread| other.is_read_ahead && other.request == Request::Queued;
                 if thread.is_read_ahead && self.threads[..place].iter().any(is_queued_ahead) {
@@ -83,6 +84,7 @@ impl World {
         Some(())
     }
 
+    /// Makes the mount's handling of a recall the thread's next steps, followed by `then`.
     pub(super) fn recall(&mut self, thread: &mut Thread, then: impl IntoIterator<Item = Step>) {
         self.state.note_change(NOW);
         let attributes = std::mem::take(&mut self.has_kernel_lease).then_some(notify(Notice::Attributes));

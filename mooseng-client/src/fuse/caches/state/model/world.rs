@@ -81,7 +81,7 @@ pub(super) enum Request {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Thread {
-    /// That of the program, also for its read-ahead.
+    /// The id of the program's thread, which its read-ahead requests share.
     pub(super) id: u32,
     pub(super) steps: VecDeque<Step>,
     pub(super) is_read_ahead: bool,
@@ -97,8 +97,9 @@ pub(super) struct Thread {
     /// The folio that the thread has taken, and its content if it has been dropped since.
     pub(super) held: Option<(usize, Option<Bytes>)>,
     pub(super) bypasses_cache: bool,
-    /// What the call has read so far, and what it must read. `None` if it overlaps a change of the content.
+    /// What the call has read so far.
     pub(super) read: Vec<u8>,
+    /// The content that the call must read from; `None` if the call overlaps a change of the content.
     pub(super) expected: Option<Vec<u8>>,
 }
 
@@ -183,7 +184,8 @@ impl World {
     pub(super) fn successors(&self) -> Vec<Self> {
         let mut worlds: Vec<Self> =
             (0..self.threads.len()).filter_map(|index| self.after_step(index)).collect();
-        // The model's only assumption about time: every thread applies its reply within `APPLY_TIME`.
+        // A delayed drop may begin once no reply is unapplied and no earlier such drop is running. The first condition
+        // is the model's only assumption about time: every thread applies its reply within `APPLY_TIME`.
         if let Some(from) = self.later_drop
             && !self.has_request(|request| request == Request::Unapplied)
             && self.threads.iter().all(|thread| thread.id != INVALIDATOR)

@@ -108,8 +108,9 @@ impl Control {
             self.silence = Silence::default();
             return Some(result);
         }
-        // A path can block the replies and recalls while keep-alives still reach the master. They renew the leases there,
-        // so other clients would wait for a recall for as long as this connection stays.
+        // A network path can block the replies and recalls while keep-alives still reach the master and renew the
+        // leases. Other clients would then wait for a recall for as long as this connection stays, so a silent one is
+        // closed.
         let silent_for = self.silence.timed_out(mux.traffic().received_bytes, masters.now());
         if silent_for >= masters.timers().silent_control() {
             mux.close();
@@ -129,7 +130,7 @@ impl Control {
         }
     }
 
-    /// Tells the master of broken paths, and asks it for the servers' addresses, if that is due.
+    /// Reports broken network paths to the master, and asks it for the servers' addresses, if that is due.
     pub(super) fn exchange_paths(&self) {
         if let (Some(mux), Some(paths)) = (&self.mux, &self.paths) {
             paths.send_if_due(mux);
@@ -244,7 +245,7 @@ fn connect(
             channel.connect(&mux);
             masters.watch().add_link(address, reply.master_number, &mux);
             masters.note_connected(address, &reply, masters.now().saturating_sub(begun));
-            // All cells share one view of the network.
+            // All cells share one view of the network, so only the root cell's connections exchange paths.
             let is_root = caller.hello.cell == 0;
             ConnectOutcome::Connected(mux, if is_root { PathExchange::with(&caller, &reply) } else { None })
         }
