@@ -74,7 +74,7 @@ impl<K: Copy + Ord, J> Lanes<K, J> {
         self.change(key, |lane| lane.running -= 1);
     }
 
-    /// Changes a lane, and moves it to its new place in the order.
+    /// Changes a lane, and moves it to its new place in the order. A lane without a waiting or running job is removed.
     fn change<T>(&mut self, key: K, change: impl FnOnce(&mut Lane<J>) -> T) -> T {
         let lane = self.lanes.entry(key).or_insert_with(|| Lane { running: 0, jobs: VecDeque::new() });
         if let Some(rank) = lane.rank() {

@@ -27,7 +27,7 @@ pub(crate) struct Bucket {
     longest_wait: f64,
     /// Tokens that were charged before the work that they pay for.
     prepaid: f64,
-    /// The period that the next demand covers.
+    /// What has happened since the last call of `take_demand`.
     period: Period,
 }
 
@@ -60,7 +60,8 @@ impl Bucket {
         self.rate = rate;
     }
 
-    /// Bounds the wait of the call that has become the next. One without a size waits for the present debt.
+    /// Bounds the wait of the call that has become the next to proceed. A call with a `size` of 0 waits for the present
+    /// debt, but not for any that is added later.
     pub(crate) fn begin_wait(&mut self, size: f64, now: Duration) {
         self.refill(now);
         self.longest_wait = if size > 0.0 { SLOWDOWN_MAX * size } else { -self.balance };
@@ -96,14 +97,16 @@ impl Bucket {
         self.refill(now);
         let period = std::mem::take(&mut self.period);
         let used = period.charged.max(0.0) / period.length.max(BURST).as_secs_f64();
-        // At a low rate, a period may see no charge. At a high one, debts are repaid long before a caller wakes up.
+        // Neither test suffices alone. At a low rate, a whole period may be spent in debt without a new charge. At a
+        // high rate, debts are repaid long before a caller wakes up, so only the use shows the limit.
         if 2 * period.in_debt > period.length || used >= USED_UP * self.rate { f64::INFINITY } else { used }
     }
 
     fn take(&mut self, cost: f64, now: Duration) {
         self.refill(now);
         self.period.charged += cost;
-        // One call is always charged in full, or large calls would pass a small limit.
+        // The debt is capped at `DEBT_MAX`, or at this call's cost if that is more: large calls would otherwise evade a
+        // small limit. A debt that is already above the cap stays.
         let lowest = self.balance.min(-cost.max(self.rate * DEBT_MAX.as_secs_f64()));
         self.balance = (self.balance - cost).max(lowest);
     }

@@ -1,4 +1,7 @@
-//! The content version of the kernel's pages, which follows other clients' commits range by range. Pure.
+//! The content version of the pages that the kernel caches for a file. Pure.
+//!
+//! To *follow* another client's commit is to invalidate only the ranges that it has written. The kernel keeps the other
+//! pages, which then have the new version.
 
 /// After this many commits without an open or a read request, the pages are not worth delaying the writer for.
 const UNUSED_MAX: u32 = 64;
@@ -29,10 +32,11 @@ impl PageVersion {
     pub(crate) fn follow(&mut self, version: u64) -> Option<Outdated> {
         let outdated =
             if version <= self.version.saturating_add(1) { Outdated::Written } else { Outdated::All };
-        (self.unused < UNUSED_MAX).then(|| {
-            *self = Self { version: self.version.max(version), unused: self.unused + 1 };
-            outdated
-        })
+        if self.unused >= UNUSED_MAX {
+            return None;
+        }
+        *self = Self { version: self.version.max(version), unused: self.unused + 1 };
+        Some(outdated)
     }
 }
 

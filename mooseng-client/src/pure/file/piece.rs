@@ -12,7 +12,8 @@ pub struct Piece {
     pub offset: u64,
     /// The data: at most 1 MiB, never crossing a 1 MiB boundary.
     pub data: Bytes,
-    /// The buffer epoch that the piece belongs to.
+    /// The write buffer's epoch when the piece was taken. Clearing the buffer starts a new epoch, and the buffer
+    /// ignores the pieces of earlier ones.
     pub(crate) epoch: u64,
     /// The data is the zeros of a punched hole.
     pub(crate) is_hole: bool,
@@ -71,7 +72,7 @@ pub(crate) fn parts_within(pieces: &[Piece], range: Range<u64>) -> impl Iterator
         if from >= to {
             return None;
         }
-        let inside = (from - piece.offset) as usize..(to - piece.offset) as usize;
-        Some(Piece::loose(from, piece.data.slice(inside)))
+        let in_piece = (from - piece.offset) as usize..(to - piece.offset) as usize;
+        Some(Piece::loose(from, piece.data.slice(in_piece)))
     })
 }

@@ -20,7 +20,7 @@ pub struct Source {
     pub valid_length: u64,
     /// This client has unsynced writes, so a copy that may have lost them must not be read.
     pub intact: bool,
-    /// The copies may differ, so the order must be kept.
+    /// The copies may differ, so a reader must try `servers` in the given order.
     pub in_order: bool,
     /// The erasure code, with servers in shard order; `None` for full copies.
     pub code: Option<Code>,
@@ -70,14 +70,15 @@ pub struct Plan {
     pub offset: u64,
     /// The length in bytes.
     pub length: u64,
-    /// Empty if the pieces cover everything.
+    /// The stored data, in file order. Empty if the pieces in `over` cover the whole range.
     pub base: Vec<Span>,
-    /// Written data that is not yet acknowledged.
+    /// Written data that the chunkservers have not acknowledged yet. It replaces the bytes of `base`.
     pub over: Vec<Piece>,
 }
 
 impl Plan {
-    /// Returns the single source of the whole range; `None` if there are several, or no server is needed.
+    /// Returns the single source of the whole range; `None` if there are several, if dirty data overlays the range, or
+    /// if no server is needed.
     #[must_use]
     pub fn only_source(&self) -> Option<&Source> {
         match &self.base[..] {

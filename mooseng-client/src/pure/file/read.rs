@@ -37,13 +37,15 @@ impl File {
     /// Plans a read of up to `length` bytes at `offset`; it is shorter only at the end of the file.
     pub fn read(&mut self, offset: u64, length: u64, now: Duration) -> ReadStep {
         if self.resizing && self.deferred_reply.is_some() {
-            // The locations may have the new length already, and the read would give zeros up to the old one.
+            // A reply of the masters has arrived during a truncation. The chunk locations may then have the new length
+            // while `size` has the old one, and the read would return zeros between the two.
             return ReadStep::Wait(None);
         }
         let length = length.min(self.size.saturating_sub(offset));
 
         // Without the dirty data, a program would not read its own writes.
         let mut over = self.buffer.overlay(offset, length);
+        // Dirty data that a truncation in progress has discarded stays readable until the length has changed.
         over.extend(piece::parts_within(&self.cut_off, offset..offset + length));
         let mut plan = Plan { offset, length, base: Vec::new(), over };
         if length == 0 || piece::covers(&plan.over, offset, length) {
@@ -124,8 +126,9 @@ fn spans(file: &mut File, extent: ChunkExtent, now: Duration) -> Result<Vec<Span
     }
 }
 
-/// Returns the copies of a chunk that this client is writing. While its chain is being repaired, it is unknown
-/// which of them have the written data.
+/// Returns the copies of a chunk that this client is writing, or `None` if the masters' location of the chunk applies.
+/// While the chain is being repaired, it is unknown which copies have the written data, so the `Err` is the step that
+/// the reader must take first.
 #[expect(clippy::result_large_err, reason = "the next step is no error, and a box would allocate")]
 fn source_under_lease(file: &mut File, index: ChunkIndex, now: Duration) -> Result<Option<Source>, Progress> {
     let Some(lease) = file.leases.get(&index) else { return Ok(None) };

@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-/// Acknowledgements `T`, each with the condition `C` that it waits for. They are cumulative, so none overtakes another.
+/// Acknowledgements `T`, each with the condition `C` that it waits for. An acknowledgement also confirms all earlier
+/// recalls, so none may overtake another.
 #[derive(Debug)]
 pub(crate) struct AckQueue<C, T>(VecDeque<(C, T)>);
 

@@ -1,4 +1,6 @@
 //! The rights that this client holds on one inode.
+//!
+//! A *stamp* is a value of the client's counter that orders its requests and local changes.
 
 use std::time::Duration;
 

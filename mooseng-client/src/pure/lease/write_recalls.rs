@@ -50,8 +50,8 @@ impl Recalls {
     /// Takes the next recall to serve. The caller must then call [`served`](Self::served) or
     /// [`defer`](Self::defer).
     pub fn next(&mut self, now: Duration) -> Option<Recalled> {
-        let may = |waiting: &Waiting| waiting.not_before <= now && self.is_free(waiting);
-        let at = self.waiting.iter().position(may)?;
+        let can_be_served = |waiting: &Waiting| waiting.not_before <= now && self.is_free(waiting);
+        let at = self.waiting.iter().position(can_be_served)?;
         let recall = self.waiting.remove(at)?.recall;
         self.serving.insert(recall.what.inode(), recall);
         Some(recall.what)

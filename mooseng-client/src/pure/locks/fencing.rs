@@ -1,4 +1,5 @@
-//! Which programs a revocation of locks fences.
+//! Which programs a revocation of locks *fences*. Their changes may have relied on a lost lock, and so must not reach
+//! the masters.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use crate::common::program::Program;
 const PROGRAMS_MAX: usize = 8192;
 
 impl Locks {
-    /// Records the program that has just asked for a lock. `has_changes` tells whether a program has queued changes.
+    /// Records the program that has just asked for a lock. `has_changes` returns whether a program has queued changes.
     pub(crate) fn attribute(
         &mut self,
         inode: InodeId,
@@ -25,6 +26,7 @@ impl Locks {
         if programs.by_owner.contains(&(owner, program)) {
             return;
         }
+        // An owner without a lock or a call is dropped. Its program is kept while it has queued changes.
         let active: BTreeSet<_> = held.owners().chain(calls.iter().map(|call| call.lock.owner)).collect();
         let ended = programs.by_owner.extract_if(.., |(owner, _)| !active.contains(owner));
         programs.former.extend(ended.map(|(_, program)| program));
@@ -33,19 +35,20 @@ impl Locks {
         programs.by_owner.insert((owner, if has_space { program } else { Program::default() }));
     }
 
-    /// Returns the programs whose queued changes may have been made under the file's locks. `is_sent` tells whether the
-    /// masters have a number of [changes](super::Conditions::changes).
+    /// Returns the programs whose queued changes may have been made under the file's locks. `is_sent` returns whether
+    /// the masters have received a given number of [changes](super::Conditions::changes).
     pub(crate) fn dependents(&self, inode: InodeId, is_sent: impl FnOnce(u64) -> bool) -> BTreeSet<Program> {
         let Some(FileLocks { programs, held, calls, changes, .. }) =
             self.files.get(&inode).filter(|file| file.place != Place::Mount)
         else {
             return BTreeSet::new();
         };
+        // Changes from before the last release are still queued, so past holders count too.
         if !is_sent(*changes) {
             return programs
                 .by_owner
                 .iter()
-                .map(|entry| entry.1)
+                .map(|(_, program)| *program)
                 .chain(programs.former.iter().copied())
                 .collect();
         }

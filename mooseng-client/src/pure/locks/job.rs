@@ -16,7 +16,7 @@ pub struct Conditions {
     pub is_supported: bool,
     /// Whether the session cannot have timed out, and no revocation awaits handling. Only then is a delegation used.
     pub is_confirmed: bool,
-    /// How long a call waits for that.
+    /// How long a call waits for the session to be confirmed.
     pub patience: Duration,
     /// The number of delegated operations that the client has made.
     pub changes: u64,
@@ -40,7 +40,7 @@ pub enum CallKind {
 /// What the runtime must do.
 #[derive(Debug)]
 pub enum Effect {
-    /// Ends a call. Only [`CallKind::Test`] returns a lock.
+    /// Ends the call with this number. Only [`CallKind::Test`] returns a lock.
     Reply(u64, Result<Option<Lock>>),
     /// Runs a job, and reports its result to [`Locks::done`](super::Locks::done).
     Run(Job),
@@ -84,7 +84,7 @@ pub enum Action {
         /// Whether some of it was exclusive.
         was_exclusive: bool,
     },
-    /// Asks about a lock, with a ticket or 0.
+    /// Asks about a lock, with the ticket for its place in the queue, or 0 if it has none.
     Query(Query, Lock, u64),
     /// Returns the delegation with these locks.
     Return(Vec<Lock>),

@@ -10,7 +10,7 @@ use crate::common::program::Program;
 #[derive(Debug, Default)]
 pub(super) struct Programs {
     pub(super) by_owner: BTreeSet<(LockOwner, Program)>,
-    /// Those whose owners have no lock any more, while they have queued changes.
+    /// The programs whose owners have no lock any more. They are kept while they have queued changes.
     pub(super) former: BTreeSet<Program>,
 }
 
@@ -22,13 +22,13 @@ impl Programs {
     /// Ends an owner whose file was closed. The kernel gives its number to other programs.
     pub(super) fn closed(&mut self, owner: LockOwner) {
         self.former
-            .extend(self.by_owner.extract_if(.., |entry| entry.0 == owner).map(|(_, program)| program));
+            .extend(self.by_owner.extract_if(.., |(other, _)| *other == owner).map(|(_, program)| program));
     }
 
     pub(super) fn of(&self, owner: LockOwner) -> impl Iterator<Item = Program> + '_ {
         self.by_owner
             .range((owner, Program::default())..)
-            .take_while(move |entry| entry.0 == owner)
-            .map(|entry| entry.1)
+            .take_while(move |(other, _)| *other == owner)
+            .map(|(_, program)| *program)
     }
 }

@@ -1,4 +1,6 @@
 //! Ends the locks in a cell that another has replaced, because the successor grants them anew.
+//!
+//! A *junction* is the directory at which a cell and its mirrors are attached.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +53,8 @@ impl Locks {
         self.role
     }
 
-    /// Returns the error for a lock that would exclude no writer. The masters cannot refuse one under a delegation.
+    /// Returns the error for a lock that would exclude no writer. The client must check this itself, because the
+    /// masters see no request for a lock that it grants under a delegation.
     pub(super) fn refusal(&self, kind: CallKind, mode: LockMode) -> Option<FsError> {
         match (self.role?, kind, mode) {
             (CellRole::Mirror, CallKind::Try | CallKind::Wait, LockMode::Exclusive) => {
@@ -84,6 +87,6 @@ impl Locks {
 
     /// Returns the processes whose locks have ended with the cell's generation, while they have the file open.
     pub(crate) fn forfeited_processes(&self) -> BTreeSet<u32> {
-        self.forfeited.iter().filter_map(|key| Some(self.fenced.get(key)?.0)).collect()
+        self.forfeited.iter().filter_map(|key| self.fenced.get(key)).map(|(pid, _)| *pid).collect()
     }
 }

@@ -27,9 +27,12 @@ pub(super) fn covers(held: &[Lock], wanted: &Lock) -> bool {
     next > wanted.range.last()
 }
 
-/// Returns the next request that brings an owner's `stored` locks down to the `held` ones.
+/// Returns the next request that brings an owner's `stored` locks down to the `held` ones, or `None` if the masters
+/// store nothing more than is held.
 pub(super) fn next_release(stored: &[Lock], held: &[Lock]) -> Option<Action> {
     let mut next = 0;
+    // Each round checks the gap before a held lock, and then that lock. The final `None` stands for the gap after the
+    // last lock.
     for lock in held.iter().map(Some).chain([None]) {
         let gap_end = lock.map_or(Some(LockRange::END), |lock| lock.range.first().checked_sub(1));
         if let Some(range) = gap_end.and_then(|last| LockRange::new(next, last))
@@ -39,6 +42,7 @@ pub(super) fn next_release(stored: &[Lock], held: &[Lock]) -> Option<Action> {
             return Some(Action::Release { lock: Lock { range, ..*surplus }, unlock: true, was_exclusive });
         }
         let lock = *lock?;
+        // The program has downgraded this range, but the masters still have some of it as exclusive.
         if lock.mode == LockMode::Shared && has_exclusive(stored, lock.range) {
             return Some(Action::Release { lock, unlock: false, was_exclusive: true });
         }

@@ -1,4 +1,4 @@
-//! Tells a slow link of this client from a slow server. Pure.
+//! Distinguishes a slow link of this client from a slow server. Pure.
 //!
 //! On a link that the client's own data fills, every packet waits in a queue, and many are lost. A request, a handshake
 //! or a probe may then make no progress for seconds, although its server is healthy. The transfers that are moving show
@@ -35,6 +35,7 @@ const TRIAL_EVERY: Duration = Duration::from_secs(60);
 pub(crate) struct Congestion {
     /// The servers with slow transfers, and when the allowance of each runs out. Others are removed.
     slow_until: BTreeMap<ServerId, Duration>,
+    /// Until this time, a fast transfer shows that the link has room.
     fast_until: Duration,
     next_trial: Duration,
 }

@@ -62,8 +62,9 @@ impl Liveness {
         self.silence = Some(ServerFailure::new(now, REMEMBERED));
     }
 
-    /// Records that a probe before a request has failed. That is expected while this client's path is broken, and must
-    /// not keep the server out of chains for good.
+    /// Records that a probe before a request has failed. While this client's own path to the server is broken, every
+    /// probe fails although other servers may reach it. The silence is then not renewed, or the server would stay out
+    /// of chains for good.
     pub(crate) fn still_silent(&mut self, now: Duration) {
         if !self.is_unreachable(now) {
             self.found_silent(now);

@@ -105,8 +105,8 @@ impl Retry {
         self.stalled
     }
 
-    /// Handles a failed attempt under `view`; `reused` marks a pooled connection. Updates the leader hint from the
-    /// error, and returns the leader's address if it is new.
+    /// Handles a failed attempt to the presumed leader in `view`; `reused` marks a pooled connection. Updates the
+    /// leader hint from the error, and returns the leader's address if it is new.
     pub fn failed(
         &mut self,
         hint: &mut LeaderHint,
@@ -166,7 +166,8 @@ fn update_hint(
     reused: bool,
     now: Duration,
 ) -> HintUpdate {
-    // The hint ignores reports about an earlier term, so callers that fail together move it only once.
+    // The hint's term counts its changes; it is not a Raft term. The hint ignores reports about an earlier term, so
+    // callers that fail together move it only once.
     let term = view.term;
     let mut new_leader = None;
     let may_retry_at_once = match error {
@@ -193,11 +194,12 @@ fn update_hint(
             }
             true
         }
-        // A retired master may keep running, with a revoked certificate.
+        // A retired master may keep running with a revoked certificate, so the next master is tried.
         _ if matches!(error, CallError::Denied { .. }) || error.is_untrusted() => {
             hint.pass(term, now);
             false
         }
+        // The retry is immediate only if the hint has moved to another master meanwhile.
         _ => hint.term() != term,
     };
     HintUpdate { may_retry_at_once, new_leader }

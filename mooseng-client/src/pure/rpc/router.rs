@@ -37,7 +37,8 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Returns the end of the next pause. Callers that fail during a pause do not lengthen it.
+    /// Returns the end of the next pause, given the end of the `current` one, and doubles the pause after it. Callers
+    /// that fail during a pause do not lengthen it.
     fn pause_until(&mut self, current: Duration, now: Duration) -> Duration {
         if now < current {
             return current;

@@ -19,8 +19,8 @@ const ROUND_MAX: Duration = Duration::from_secs(1);
 /// The base latency is the lowest of this many rounds. The first ones of a stream also open connections and fill buffers,
 /// and a base that is too high would keep a large window on saturated servers.
 const BASE_ROUNDS: usize = 3;
-/// The memory for each transfer, in pieces. One file then has about this many transfers in each of its chunks, and a
-/// larger window reaches more disks.
+/// The *span* is the data that may wait for a transfer or be in one. This is its size for each transfer, in pieces. One
+/// file then has about this many transfers in each of its chunks, and a larger window reaches more disks.
 pub(crate) const SPAN_PER_TRANSFER: usize = 8;
 /// The span holds no more than the servers deliver in this time, so that dirty data is sent before it expires.
 const SPAN_TIME_MAX: Duration = Duration::from_secs(2);
@@ -130,12 +130,13 @@ impl Window {
         }
         // Slow transfers that end together would otherwise look like a fast link.
         let lasted = now.saturating_sub(round.begun).max(self.latency);
+        // Scales an amount of this round to what the servers deliver in `time`, at the same rate.
         let within = |amount: usize, time: Duration| {
             let scaled = amount as u128 * time.as_micros() / lasted.as_micros().max(1);
             usize::try_from(scaled).unwrap_or(usize::MAX)
         };
         let wanted = within(round.transfers as usize, (2 * self.base_latency).min(LATENCY_MAX));
-        // One short round may have met a pause of the program.
+        // One short round may have met a pause of the program, so it can at most halve the window.
         let least = if lasted < ROUND_MAX { self.transfers / 2 } else { 0 };
         self.transfers = wanted.clamp(least, 2 * self.transfers).min(self.largest).max(self.smallest);
 

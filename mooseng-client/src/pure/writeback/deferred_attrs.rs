@@ -73,7 +73,7 @@ impl DeferredAttrs {
         self.sending
     }
 
-    /// Completes a send, or requeues its changes.
+    /// Ends a send. Unless it `is_done`, its changes wait again, and later changes override them.
     pub(crate) fn end(&mut self, is_done: bool) {
         let sent = self.sending.take();
         let requeued = if is_done { None } else { sent };

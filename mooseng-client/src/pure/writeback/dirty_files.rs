@@ -2,7 +2,7 @@
 //!
 //! Such a file is delegated to this client. When another client accesses it, the masters recall it and wait until this
 //! client acknowledges that its data is written back. Files are batched briefly, so that many go to the masters at
-//! once.
+//! once. To *hold* a file is to queue it here, so that its close need not wait for the write-back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,6 +36,7 @@ enum FileState {
 /// The files that an acknowledgement waits for.
 #[derive(Debug)]
 struct AckCondition {
+    /// The read epoch and the number of the recall.
     number: (u64, u64),
     awaits: Vec<InodeId>,
     /// When it was first seen waiting for nothing but stalled files.
@@ -49,7 +50,8 @@ pub struct DirtyFiles<T> {
     files: BTreeMap<InodeId, FileState>,
     /// The chunkserver space that each file needs, if any.
     sizes: BTreeMap<InodeId, u64>,
-    /// The space that the masters have reserved for these files.
+    /// The space that the masters have reserved for these files; `u64::MAX` if they are of a release without
+    /// reservations.
     reserved_bytes: u64,
     acks: AckQueue<AckCondition, T>,
     /// After a closed file has lost data, every close until this time waits and reports errors.
@@ -106,6 +108,8 @@ impl<T> DirtyFiles<T> {
         if !self.is_ordered(inode) {
             return false;
         }
+        // The file is removed and held anew, so that its old size does not count against the reservation. A refusal
+        // restores it.
         let before = self.sizes.get(&inode).copied();
         self.saved(inode);
         let is_held = self.hold_ordered(inode, bytes, now);
@@ -175,9 +179,13 @@ impl<T> DirtyFiles<T> {
         }
         let files = &self.files;
         for condition in self.acks.conditions() {
-            let is_stuck =
+            let awaits_only_stuck =
                 condition.awaits.iter().all(|inode| files.get(inode).is_none_or(|held| is_stuck(*held)));
-            if is_stuck && now >= *condition.stalled_since.get_or_insert(now) + STALLED_WAIT {
+            if !awaits_only_stuck {
+                continue;
+            }
+            let stalled_since = *condition.stalled_since.get_or_insert(now);
+            if now >= stalled_since + STALLED_WAIT {
                 condition.awaits.clear();
             }
         }
@@ -185,14 +193,14 @@ impl<T> DirtyFiles<T> {
 
     /// Queues a closed file for write-back. Returns `false` if the close must wait for it.
     pub fn hold(&mut self, inode: InodeId, now: Duration) -> bool {
-        let may = !self.delay.is_zero()
+        let may_hold = !self.delay.is_zero()
             && now >= self.synchronous_until
             && self.files.len() < DIRTY_FILES_MAX
             && !self.files.contains_key(&inode);
-        if may {
+        if may_hold {
             self.files.insert(inode, FileState::Until(now + self.delay));
         }
-        may
+        may_hold
     }
 
     /// Whether this file is queued or in flight.
@@ -222,13 +230,14 @@ impl<T> DirtyFiles<T> {
         if self.due().is_none_or(|due| now < due) {
             return Vec::new();
         }
-        let waiting = self.files.iter_mut().filter(|(_, held)| matches!(held, FileState::Until(_)));
-        waiting
-            .map(|(inode, held)| {
+        let mut taken = Vec::new();
+        for (inode, held) in &mut self.files {
+            if matches!(held, FileState::Until(_)) {
                 *held = FileState::InFlight;
-                *inode
-            })
-            .collect()
+                taken.push(*inode);
+            }
+        }
+        taken
     }
 
     /// Makes the selected files due at once, unless they are ordered. Returns those that await write-back.
@@ -260,7 +269,7 @@ impl<T> DirtyFiles<T> {
         let recalled: Vec<InodeId> = inodes.collect();
         let awaits = self.expedite(|inode| recalled.contains(&inode));
         let is_awaited = !awaits.is_empty();
-        // The masters resend a recall after a while.
+        // The masters resend a recall after a while, and its acknowledgement is queued only once.
         if !self.acks.conditions().any(|waiting| waiting.number == number) {
             self.acks.push(AckCondition { number, awaits, stalled_since: None }, ack);
         }

@@ -25,7 +25,8 @@ impl<'a, T> LocalChange<'a, T> {
         self.when.asked.stamp
     }
 
-    /// Creates an object. `open` is the number under which it is open from then on.
+    /// Creates an object. `umasked` are the mode bits that the umask has removed; a default ACL overrides the umask.
+    /// `open` is the number under which the object is open from then on.
     pub fn make(
         self,
         parent: InodeId,

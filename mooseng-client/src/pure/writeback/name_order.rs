@@ -1,6 +1,7 @@
 //! The steps that keep a removal or a rename behind the contents of the files that were closed before it. Pure.
 //!
-//! A step that queues the operation completes it. If none does, the client sends a request to the masters.
+//! The steps run in order, and end as soon as one has queued the operation. If none does, the client sends a request to
+//! the masters.
 
 /// A step of a removal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,7 +54,8 @@ pub enum RenameStep {
     Queue,
 }
 
-/// A rename. A program that renames a finished file into place relies on its content, and the old file is gone.
+/// A rename. It must not overtake the content of the moved file: when a program renames a finished file into place, the
+/// old file is gone, and only the new content remains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RenameOrder {
     /// Only the masters can perform it.

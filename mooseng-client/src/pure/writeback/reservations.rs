@@ -192,12 +192,13 @@ impl Reservations {
     /// Handles a failed write: retires its reservation and all others that include the server at fault.
     pub fn failed(&mut self, reservation: &Reservation, fault: Fault, now: Duration) {
         self.retire(reservation);
+        // These causes are not held against the server, so its other reservations stay in use.
         if matches!(fault.cause, ChunkCause::TokenInvalid | ChunkCause::Busy) {
             return;
         }
         let Some(server) = fault.server.or(reservation.servers.first().map(|at| at.server)) else { return };
         if self.find(reservation).is_some_and(|held| held.avoided.contains(&server)) {
-            // The masters have no other server to offer.
+            // The request for this reservation already asked to avoid the server, so the masters have no other.
             self.paused.insert(reservation.class, now + PAUSE);
         }
         for held in &mut self.held {
@@ -251,7 +252,7 @@ impl Reservations {
         };
         self.wanted.insert(class, now);
         self.held.push(Held {
-            // It may belong to a session that has ended.
+            // If the session has changed during the request, the reservation may belong to the one that has ended.
             is_retired: request.session != self.session,
             reservation: Arc::new(reservation),
             used: 0,
@@ -292,10 +293,10 @@ impl Reservations {
 #[must_use]
 pub fn packed_writes<'a>(chunks: impl IntoIterator<Item = (&'a Slot, usize)>) -> Vec<Range<usize>> {
     let mut runs: Vec<Range<usize>> = Vec::new();
-    let mut first = None;
+    let mut run_reservation = None;
     let mut bytes = 0;
     for (at, (slot, length)) in chunks.into_iter().enumerate() {
-        let fits = first == Some(slot.reservation.first) && bytes + length <= PACKED_BYTES_MAX;
+        let fits = run_reservation == Some(slot.reservation.first) && bytes + length <= PACKED_BYTES_MAX;
         match runs.last_mut().filter(|run| fits && run.len() < RESERVED_CHUNKS_MAX as usize) {
             Some(run) => {
                 run.end = at + 1;
@@ -303,7 +304,7 @@ pub fn packed_writes<'a>(chunks: impl IntoIterator<Item = (&'a Slot, usize)>) ->
             }
             None => {
                 runs.push(at..at + 1);
-                first = Some(slot.reservation.first);
+                run_reservation = Some(slot.reservation.first);
                 bytes = length;
             }
         }

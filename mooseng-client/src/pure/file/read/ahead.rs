@@ -21,13 +21,14 @@ const FETCHES: u32 = SPAN_PER_TRANSFER as u32;
 const LASTS_MAX: Duration = Duration::from_secs(4);
 /// The cache may evict a piece whose stream has not read for this long.
 pub(crate) const IDLE: Duration = Duration::from_secs(5);
-/// The kernel's own read-ahead sends concurrent requests that arrive out of order, so a stream may lack this much.
+/// The kernel's own read-ahead sends concurrent requests that arrive out of order, so a stream may have skipped this
+/// many bytes.
 const TOLERANCE: u64 = 2 << 20;
 /// Prefetching starts when a stream has read this much.
 const TRIGGER: u64 = 2 << 20;
 /// The same for a stream from the start of the file.
 const TRIGGER_AT_START: u64 = 128 << 10;
-/// A stream that skips more than one byte for this many is a stride.
+/// A stream that skips more than one byte for this many that it reads is a strided access, and gets no prefetching.
 const DENSITY: u64 = 4;
 const STREAMS_MAX: usize = 64;
 /// A change voids all prefetched pieces, so nothing is prefetched while changes follow each other within this time.
@@ -51,18 +52,23 @@ pub(crate) type Position = Arc<AtomicU64>;
 pub(crate) struct ReadAhead {
     /// The most recently used stream is the last.
     streams: Vec<Stream>,
+    /// The key of the file's content when it was last read. Any change of the content gives it another key.
     content: Option<u64>,
     changed_at: Option<Duration>,
+    /// Until this time the content counts as changing too often for prefetching.
     calm_at: Duration,
 }
 
 #[derive(Debug, Default)]
 struct Stream {
     start: u64,
+    /// The end of the furthest read, where a sequential read would continue.
     next: u64,
+    /// The number of bytes that the stream has read.
     read: u64,
     /// Bytes that were skipped lately.
     skipped: u64,
+    /// How many bytes beyond `next` are prefetched; 0 until the stream has proved sequential.
     window: u64,
     fetched_to: u64,
     /// The time and read offset of the last refill.
@@ -118,7 +124,8 @@ impl ReadAhead {
             stream.refill(file_size, timing, fetch);
         }
         if self.streams.len() >= STREAMS_MAX {
-            // Random reads must not displace the streams.
+            // Each random read adds a stream without a window. One of those in the older half is dropped first, so that
+            // random reads do not displace the sequential streams.
             self.streams.remove(
                 self.streams[..STREAMS_MAX / 2].iter().position(|stream| stream.window == 0).unwrap_or(0),
             );
@@ -135,8 +142,10 @@ impl Stream {
     /// Whether a read continues the stream, or may fill one of its gaps.
     fn accepts(&self, read: &Range<u64>) -> bool {
         match read.start.checked_sub(self.next) {
+            // The read starts at or after the end of the stream, and must not skip too much.
             Some(gap) => self.skipped + gap <= TOLERANCE.min(self.read * DENSITY),
             None if read.start < self.start => false,
+            // The read starts within the stream. It either extends the stream, or is a late one for a recent gap.
             None => read.end > self.next || (self.skipped > 0 && self.next - read.end <= TOLERANCE),
         }
     }
@@ -145,6 +154,7 @@ impl Stream {
         let from = read.start.max(self.next);
         let new = read.end.saturating_sub(from);
         let filled = (from.min(read.end) - read.start).min(self.skipped);
+        // Older gaps shrink by what this read fills, and fade as new bytes are read. A gap before this read is added.
         self.skipped = (self.skipped - filled).saturating_sub(new / DENSITY) + (from - self.next);
         self.read += new + filled;
         self.next = self.next.max(read.end);
@@ -164,7 +174,8 @@ impl Stream {
         timing: Timing,
         mut fetch: impl FnMut(Range<u64>, &Position) -> bool,
     ) {
-        if timing.now >= self.refilled.0 + IDLE {
+        let (refilled_at, _) = self.refilled;
+        if timing.now >= refilled_at + IDLE {
             // The pieces may have been evicted.
             self.fetched_to = self.fetched_to.min(self.next);
         }
@@ -175,7 +186,8 @@ impl Stream {
         while self.fetched_to < (self.next + self.window).min(file_size) {
             let end = (self.fetched_to + 1).next_multiple_of(PIECE_SIZE).min(file_size);
             if !fetch(self.fetched_to..end, &self.position) {
-                // A refusal searches the whole cache, so the stream does not ask again with its next read.
+                // The cache is full, and finding that out searches all of it. The window shrinks to what is already
+                // fetched, so that the stream does not ask again with its next read.
                 self.window = self.fetched_to.saturating_sub(self.next).max(PIECE_SIZE);
                 return;
             }
@@ -187,10 +199,10 @@ impl Stream {
     /// for one chunk and then reads the next ones at once. It stays below what the stream has read, which bounds the waste
     /// when the stream ends.
     fn resize(&mut self, timing: Timing) {
-        let (then, was_at) = std::mem::replace(&mut self.refilled, (timing.now, self.next));
-        let passed_us = timing.now.saturating_sub(then).as_micros().max(1);
+        let (last_time, last_offset) = std::mem::replace(&mut self.refilled, (timing.now, self.next));
+        let passed_us = timing.now.saturating_sub(last_time).as_micros().max(1);
         let lasts_us = (timing.fetch * FETCHES).min(LASTS_MAX).as_micros();
-        let needed = u128::from(self.next - was_at) * lasts_us / passed_us;
+        let needed = u128::from(self.next - last_offset) * lasts_us / passed_us;
         let needed = u64::try_from(needed).unwrap_or(u64::MAX).min(timing.span_bytes).max(WINDOW_MIN);
         let window = needed.clamp(self.window - self.window / 8, self.window * 2);
         self.window = window.min(self.read).max(PIECE_SIZE);

@@ -105,6 +105,7 @@ impl HedgePolicy {
         let Some(region) = region else { return };
         let position = |regions: &[(String, Duration)]| regions.iter().position(|(name, _)| name == region);
         let is_full = self.regions.len() >= REGIONS_MAX && position(&self.regions).is_none();
+        // Both tables are bounded, and start over together because `distant` holds positions in `regions`.
         if is_full || self.distant.len() >= AVOIDED_MAX {
             self.regions.clear();
             self.distant.clear();
@@ -206,20 +207,23 @@ impl HedgePolicy {
 
     /// Takes one hedged request from the budget, if available.
     pub(crate) fn spend(&mut self) -> bool {
-        let left = self.saved.checked_sub(REPLIES_PER_HEDGE);
-        self.saved = left.unwrap_or(self.saved);
-        left.is_some()
+        let Some(left) = self.saved.checked_sub(REPLIES_PER_HEDGE) else { return false };
+        self.saved = left;
+        true
     }
 
     /// Returns the indexes of a source's servers in read order. One of the nearest comes first, always the same for a
-    /// chunk so that its cache is warm; avoided servers come last.
+    /// chunk so that its cache is warm; avoided servers come last. An avoided server whose pause is over comes first
+    /// instead, so that this read probes it, and its next pause begins.
     pub(crate) fn order(&mut self, source: &Source, now: Duration) -> Vec<usize> {
         let all = source.servers.len();
+        // If no server is nearer than the rest, all count as nearest.
         let nearest = if source.nearest == 0 { all } else { source.nearest.min(all) }.max(1);
         let preferred = source.chunk.chunk.raw() as usize % nearest;
 
         let mut order: Vec<usize> = (0..all).collect();
         order.sort_by_cached_key(|&position| {
+            // The nearest servers are rotated to begin with the preferred one. The others keep their order.
             let turn = if position < nearest { (position + nearest - preferred) % nearest } else { position };
             let avoided =
                 source.servers.get(position).and_then(|placement| self.avoided.get_mut(&placement.server));

@@ -40,8 +40,8 @@ pub enum ReadReply {
 }
 
 impl ReadReply {
-    /// Verifies a payload against its checksums. The payload starts at `payload.0` of the copy or shard and may extend
-    /// beyond the requested `range` on both sides.
+    /// Verifies a payload against its checksums. `payload` is an offset in the copy or shard, and the bytes from there
+    /// on. They may extend on both sides beyond the requested `range`, which is an offset and a length.
     #[must_use]
     pub fn verified(
         copy: ReplicaId,

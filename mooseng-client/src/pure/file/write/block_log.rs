@@ -20,7 +20,7 @@ pub(crate) struct BlockLog {
     punched: ByteRanges,
     /// The whole blocks that commits have reported as data.
     stored: ByteRanges,
-    /// The lease's number of the change that punched last.
+    /// The number of the last punch. A lease numbers the changes that its chain has acknowledged.
     last_punch: u64,
     /// The same number, if the last commit included the punched ranges.
     reported_punch: Option<u64>,
@@ -80,7 +80,8 @@ impl BlockLog {
         let punched = self.reported_punch.map(|_| self.punched.clone()).unwrap_or_default();
         self.reported_from = self.reported_from.into_iter().chain(self.written_from.take()).min();
         let mut written = self.reported.clone();
-        // The exact start tells an append from an overwrite. The masters round it down for the holes.
+        // The ranges are whole blocks, but the masters need the exact first byte to distinguish an append from an
+        // overwrite. For their map of holes, they round it down to its block again.
         if let Some(first) = self.reported_from.filter(|first| first % BLOCK_SIZE as u32 > 0) {
             written.remove(first - first % BLOCK_SIZE as u32..first);
         }
@@ -93,6 +94,7 @@ impl BlockLog {
         self.reported_from = None;
         if self.punched.is_empty() {
             self.stored.extend(self.reported.iter().cloned());
+            // Only the whole blocks within `length` count as stored.
             self.stored.remove(range(0, length - length % BLOCK_SIZE).end..u32::MAX);
         }
         if length > 0 {

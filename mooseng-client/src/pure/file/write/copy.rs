@@ -109,9 +109,11 @@ impl BeginCopy {
             Progress::Ready => {}
             other => return other,
         }
-        // The single commit of an erasure-coded chunk needs a moment without writes, which a copy would never leave.
+        // An erasure-coded chunk is committed only once, at a moment without writes. A series of copied pieces would
+        // never leave such a moment, so the next piece waits for a sync or commit that has begun.
         match file.leases.get(&self.index).filter(|lease| lease.code().is_some()) {
             Some(lease) if lease.syncing || file.changing => Progress::Wait(None),
+            // A sync has finished the shards, so they take no further piece.
             Some(lease) if lease.synced > 0 => commit::end_encoded(file, self.index, now),
             _ => Progress::Ready,
         }
@@ -158,14 +160,13 @@ pub(crate) fn is_in_memory(file: &File, offset: u64, length: u64) -> bool {
         || piece::covers(&file.buffer.overlay(offset, length), offset, length)
 }
 
-/// Ends a job whose piece every copy has acknowledged. Returns the job if its grant is being replaced: it is then
-/// unknown which copies have the piece.
+/// Ends a job whose piece every copy has acknowledged, and returns `None`. If the lease has ended or its grant is being
+/// replaced, returns the job without ending it: it is then unknown which copies have the piece.
 pub(crate) fn finish(file: &mut File, job: CopyJob, mtime: TimeNs, now: Duration) -> Option<CopyJob> {
     let identity = job.write.grant.chunk.identity();
-    if !file
-        .lease(job.write.lease)
-        .is_some_and(|lease| lease.is_newest(identity) && !lease.may_be_recreated())
-    {
+    let is_grant_current =
+        file.lease(job.write.lease).is_some_and(|lease| lease.is_newest(identity) && !lease.may_be_recreated());
+    if !is_grant_current {
         return Some(job);
     }
     end_job(file, &job);

@@ -19,7 +19,8 @@ impl File {
         }
     }
 
-    /// When the oldest data that is not yet committed and synced was written.
+    /// Returns when the oldest data that is not yet committed and synced was written. Also drops the times of the
+    /// chunks that have become clean.
     pub fn dirty_since(&mut self) -> Option<Duration> {
         let buffer = &self.buffer;
         let leases = &self.leases;
@@ -45,6 +46,7 @@ pub struct WriteBack {
 impl WriteBack {
     /// `None` if no chunk has been dirty for `age`.
     pub fn of_expired(file: &mut File, age: Duration, now: Duration) -> Option<Self> {
+        // This call drops the chunks that have become clean, which the search below must not find.
         file.dirty_since()?;
         let (last, _) = file.dirty_since.iter().rfind(|(_, since)| **since + age <= now)?;
         Some(Self { flush: Flush::through(file, *last, now), last: *last, begun: now })

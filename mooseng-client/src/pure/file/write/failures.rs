@@ -16,6 +16,7 @@ pub(crate) const GRACE: Duration = Duration::from_secs(3);
 /// The time of the next attempt, and since when attempts have failed.
 #[derive(Debug, Default)]
 pub(crate) struct FailureHistory {
+    /// When the first attempt failed; `None` if none has.
     pub(crate) since: Option<Duration>,
     pub(crate) not_before: Duration,
     pause: Duration,

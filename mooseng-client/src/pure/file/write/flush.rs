@@ -78,6 +78,7 @@ pub struct Flush {
     until: Duration,
     /// What to sync and commit; determined once everything is sent.
     targets: Option<Vec<FlushTarget>>,
+    /// The flush has taken a commit step that did not have to wait.
     has_committed: bool,
     last_stage: Stage,
     /// Chunks after this one are skipped.
@@ -205,7 +206,8 @@ impl Flush {
                 job.sync = self.durable && gather::may_sync_with(file, &job, self.last_write);
                 Progress::Do(Action::Write(job))
             }
-            // The remaining extents may still grow.
+            // A flush that only frees space skips some extents that may still grow, so it is done once nothing is in
+            // flight.
             Progress::Ready if self.last_stage == Stage::Send && !file.buffer.is_sending() => Progress::Ready,
             // Other operations are sending the rest.
             Progress::Ready if !self.is_sent(file) => Progress::Wait(None),
@@ -230,7 +232,8 @@ impl Flush {
         for target in self.targets() {
             // The lease was synced when it was released; if it was lost, the loss is already recorded.
             let Some(lease) = target.lease_in(file) else { continue };
-            // Shards and new ranges of a patch are committed only from disk. A commit of some would leave gaps.
+            // Shards and new ranges of a patch can be committed only once they are on disk. Even a flush that is not
+            // durable syncs them, because a commit without them would leave gaps.
             let need = if self.durable || lease.code().is_some() || lease.awaits_sync() {
                 Need::Disks { up_to: target.last_change }
             } else {
@@ -254,12 +257,14 @@ impl Flush {
         let is_committed = |target: &FlushTarget| {
             target.lease_in(file).is_none_or(|lease| lease.committed >= target.last_change)
         };
-        // One more commit step covers length and time changes that involve no chunk.
+        // A change of the length or time may involve no chunk, so the flush takes one commit step even if all targets
+        // are committed already.
         if self.has_committed && self.targets().iter().all(is_committed) {
             return Progress::Ready;
         }
 
-        // A later chunk would extend the file over those that are not sent yet.
+        // If the flush does not cover all chunks, it commits only its targets. Committing a later chunk would extend
+        // the file over data that is not sent yet.
         let is_partial = self.last_chunk.is_some() || file.leases.keys().any(|index| !self.covers(*index));
         let mut progress = if is_partial {
             let chunks: Vec<ChunkIndex> = self.targets().iter().map(|target| target.lease.index).collect();

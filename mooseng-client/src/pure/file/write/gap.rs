@@ -34,7 +34,8 @@ pub(super) fn first_encoded_run(file: &File, in_scope: impl Fn(&ChunkIndex) -> b
         if lease.code().is_some() {
             run.encoded.push(*index);
         } else if lease.acked_end <= committed_size(file) {
-            // Overwrites leave no gap, and a steady series of them would always come first.
+            // This chunk was only overwritten, so skipping it leaves no gap. If it had to be committed first, a steady
+            // series of overwrites would keep the erasure-coded chunks waiting.
         } else if run.encoded.is_empty() {
             run.preceding.push(*index);
         } else {
@@ -51,8 +52,8 @@ pub(super) fn last_written_chunk(file: &File) -> Option<ChunkIndex> {
     ChunkIndex::of_offset(last_byte).max(last_leased)
 }
 
-/// Shortens a commit to the first byte behind `flushed_size` that it cannot include. That is the length which its flush
-/// has promised.
+/// Shortens a commit so that it ends before the first byte that it cannot include, but not below `flushed_size`, which
+/// is the length that its flush has promised.
 pub(super) fn end_before_gap(file: &mut File, job: &mut CommitJob, flushed_size: u64) {
     // Only a lease that goes on can commit the rest later.
     if job.commit.release {
@@ -80,6 +81,7 @@ pub(super) fn end_before_gap(file: &mut File, job: &mut CommitJob, flushed_size:
     job.commit.size_at_least = gap;
     // The masters would drop a patch's ranges beyond the end, so those wait for the next commit.
     chunk.written.remove((gap - start) as u32..u32::MAX);
-    // The data behind the gap is still uncommitted, so a loss of the lease must be reported.
+    // The data behind the gap stays uncommitted, so a loss of the lease must be reported. Counting one more change
+    // keeps the lease uncommitted after this commit.
     lease.confirmed += 1;
 }

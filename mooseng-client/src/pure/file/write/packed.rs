@@ -54,6 +54,7 @@ impl File {
         }
         let is_empty = self.content.attr().is_some_and(|attr| attr.size == 0);
         let fits = (INLINE_MAX + 1..=PACKED_BYTES_MAX as u64).contains(&self.size);
+        // One unsent extent holds the whole content.
         let is_whole = self.buffer.begins_with(0) as u64 == self.size;
         (self.may_pack && self.is_unpublished() && is_empty && fits && is_whole).then_some(SmallKind::Packed)
     }
@@ -67,7 +68,9 @@ impl File {
     /// Takes the dirty data as a packed chunk. Until [`File::end_packed`], programs may read and write, and everything
     /// else waits.
     pub fn begin_packed(&mut self) -> Option<PackedJob> {
-        self.small_kind().filter(|kind| *kind == SmallKind::Packed)?;
+        if self.small_kind() != Some(SmallKind::Packed) {
+            return None;
+        }
         let piece = self.buffer.take(Take::UpTo(self.buffer.last_write()), |_, _, _| true)?;
         self.changing = true;
         self.writing_inline = true;

@@ -54,6 +54,7 @@ impl Operation for PauseWrites {
             if matches!(self.stage, Stage::Flushing(_)) {
                 self.stage = Stage::Releasing(LeaseRelease::new(file, None, now));
             } else if file.leases.is_empty() && !file.changing && !file.resizing {
+                // These flags keep new work from starting until the masters' reply is applied.
                 file.changing = true;
                 file.resizing = true;
                 return step;
@@ -96,7 +97,8 @@ impl Punch {
     /// Buffers the ranges, up to the first that overlaps buffered data.
     fn buffer(&mut self, file: &mut File, now: Duration) {
         while let Some(range) = self.ranges.last_mut() {
-            let end = range.end.min(file.size).min((range.start / PIECE_SIZE + 1) * PIECE_SIZE);
+            let piece_end = (range.start / PIECE_SIZE + 1) * PIECE_SIZE;
+            let end = range.end.min(file.size).min(piece_end);
             if range.start >= end {
                 self.ranges.pop();
                 continue;
@@ -124,6 +126,7 @@ impl Operation for Punch {
                 self.buffer(file, now);
             }
             match self.flush.get_or_insert_with(|| Flush::new(file, true, now)).next(file, now) {
+                // The flush has sent the data that the next range overlapped, so another round can buffer it.
                 Step::Done(Ok(())) if !self.ranges.is_empty() => self.flush = None,
                 step => return step,
             }
@@ -140,7 +143,8 @@ pub(crate) fn end_holes_at(file: &mut File, granted_size: u64) {
     }
 }
 
-/// Applies the masters' reply to the request that followed [`PauseWrites`], which gave the file another's chunks.
+/// Applies the masters' reply to the request that followed [`PauseWrites`], which made the file share chunks of another
+/// file.
 pub(crate) fn apply_share(
     file: &mut File,
     result: Result<Attributes, ClientError>,

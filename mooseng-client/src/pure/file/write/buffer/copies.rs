@@ -27,7 +27,8 @@ impl WriteBuffer {
         self.copies.remove(&offset);
     }
 
-    /// Queues the data of a failed copy like a failed write, ahead of anything written over it since.
+    /// Queues the data of a failed copy like a failed write, ahead of anything written over it since. `since` is the
+    /// number that `begin_copy` returned.
     pub(crate) fn resend(&mut self, offset: u64, data: Bytes, since: u64) {
         self.bytes += data.len();
         self.in_flight

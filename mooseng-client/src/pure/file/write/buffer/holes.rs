@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{InFlight, WriteBuffer};
 
 impl WriteBuffer {
-    /// Buffers a hole within one piece, unless it overlaps an extent. Like an extent that must be resent, it merges
-    /// with no other and precedes all later writes.
+    /// Buffers a hole within one piece, or returns `false` if it overlaps an extent. Like an extent that must be
+    /// resent, a hole merges with no other and precedes all later writes.
     pub(crate) fn punch(&mut self, offset: u64, zeros: Bytes) -> bool {
         let is_free =
             self.overlay(offset, zeros.len() as u64).is_empty() && !self.is_in_flight(offset, zeros.len());

@@ -1,4 +1,5 @@
-//! What a write lease does about full servers. Only the leader knows whether the class is full too. Pure.
+//! What a write lease does about full servers. Only the leader knows whether the file's whole storage class is full
+//! too, so the lease reports these servers in a grant request. Pure.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ pub(super) enum Shortage {
     Found,
     /// That request is in flight.
     Reported,
-    /// The leader has found no space. This holds for the next write that fails, and then until the given time.
+    /// The leader has found no space. With `None`, no write has failed since. The first one that fails sets the time
+    /// until which the refusal holds.
     Refused(Option<Duration>),
 }
 
@@ -60,12 +62,14 @@ impl File {
 }
 
 impl WriteLease {
-    /// Has the next grant request report a full server. Returns `false` if the leader has just found no space.
+    /// Records a full server, which the next grant request will report. Returns `false` if the leader has just found no
+    /// space.
     pub(super) fn ask_for_space(&mut self, server: ServerId, now: Duration) -> bool {
-        if let Shortage::Refused(until) = &mut self.shortage
-            && now < *until.get_or_insert(now + REFUSAL_LASTS)
-        {
-            return false;
+        if let Shortage::Refused(until) = &mut self.shortage {
+            let refused_until = *until.get_or_insert(now + REFUSAL_LASTS);
+            if now < refused_until {
+                return false;
+            }
         }
         self.note_full(server);
         self.shortage = Shortage::Found;
@@ -92,17 +96,20 @@ impl WriteLease {
                 self.shortage = Shortage::Reported;
             }
         } else if self.fresh {
+            // The chunk has no committed data, so the request simply excludes the full servers.
             for server in self.full.clone() {
                 self.exclude(server);
             }
         }
     }
 
-    /// Follows a grant that is about to be applied. Returns whether the full servers must be reported again.
+    /// Updates the shortage from a grant that is about to be applied. Returns whether the full servers must be reported
+    /// again.
     pub(super) fn shortage_remains(&mut self, grant: &Grant) -> bool {
         let has_full = grant.servers.iter().any(|at| self.full.contains(&at.server));
         self.shortage = match self.shortage {
-            // Space is being freed, on any of the servers.
+            // The leader has answered the report with the same chunk and version. That means that space is being freed,
+            // on any of the servers.
             Shortage::Reported if self.is_newest(grant.chunk.identity()) => {
                 self.full.clear();
                 Shortage::None

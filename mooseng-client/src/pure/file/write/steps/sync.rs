@@ -48,7 +48,7 @@ pub(crate) fn next_step(file: &mut File, index: ChunkIndex, need: Need, now: Dur
         other => return other,
     }
     let Some(lease) = file.leases.get_mut(&index) else { return Progress::Ready };
-    // A lost lease has nothing to sync any more.
+    // The step above may have found the lease lost, which leaves nothing to sync.
     if need.is_met(lease) {
         return Progress::Ready;
     }
