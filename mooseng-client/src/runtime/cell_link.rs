@@ -21,7 +21,8 @@ pub(crate) struct CellLink {
     /// See [`Access::Lost`]. Unlike a removal, this can end.
     is_lost: AtomicBool,
     pub(crate) gate: WriteGate,
-    /// The cell has all changes until this time on the monotonic clock, in milliseconds.
+    /// The cell has all changes until this time on the monotonic clock, in milliseconds. It is `i64::MAX` for a cell
+    /// that is no mirror, and `i64::MIN` for a mirror without a known recovery point.
     current_until_ms: AtomicI64,
     refresh: Box<dyn Fn() + Send + Sync>,
 }
@@ -51,7 +52,7 @@ impl CellLink {
         })
     }
 
-    /// Has the map read again, which takes a fraction of a second at most.
+    /// Makes the map's reader fetch the cell map again, which takes a fraction of a second at most.
     pub(crate) fn refresh(&self) {
         (self.refresh)();
     }
@@ -70,11 +71,12 @@ impl CellLink {
     }
 
     pub(crate) fn set_shared(&self, is_shared: bool) {
-        // A removed cell is no longer in the map, and stays what it was.
+        // The flag is never cleared, so a shared cell still counts as shared after its removal from the map.
         self.is_shared.fetch_or(is_shared, Ordering::Relaxed);
     }
 
-    /// Whether the cell may refuse to create this name. Only its leader decides that, so it is not delegated.
+    /// Whether this name may be one that a shared directory reserves for its conflict files. Only the leader decides
+    /// whether to refuse such a name, so the client does not create it under a delegation.
     pub(crate) fn may_reserve(&self, name: &FileName) -> bool {
         const MARKER: &[u8] = b".conflict-";
         self.is_shared.load(Ordering::Relaxed)

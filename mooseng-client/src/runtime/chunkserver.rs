@@ -137,6 +137,7 @@ impl ChunkClient {
         let mut stream = server
             .take_idle()
             .or_else(|| self.dial_once(placement, DESCRIPTOR_TIMEOUT, &mut || true).ok())?;
+        // A new connection may have just revealed the server's region.
         if is_far() {
             server.release(stream);
             return None;
@@ -182,14 +183,14 @@ impl ChunkClient {
         split: &Split<'_, Buffer>,
         options: WriteOptions,
     ) -> Result<(), Fault> {
-        let each = WriteOptions { sync: false, ..options };
+        let without_sync = WriteOptions { sync: false, ..options };
         let blocks: Vec<_> = grant
             .reachable()
             .map(|(position, placement)| (position, placement, split.shard(position)))
             .collect();
         let requests = blocks.iter().map(|(position, placement, blocks)| {
             let payload = blocks.iter().map(|block| IoSlice::new(block)).collect();
-            (*placement, messages::write_part(grant, *position, offset, blocks, each), payload)
+            (*placement, messages::write_part(grant, *position, offset, blocks, without_sync), payload)
         });
         self.call_each(grant, requests.collect(), WRITE_TIMEOUT)?;
         if options.sync { self.sync(grant) } else { Ok(()) }
@@ -206,6 +207,7 @@ impl ChunkClient {
         let mut started = Vec::with_capacity(requests.len());
         for (placement, request, payload) in &requests {
             let mut wait = Wait::new(self, placement, timeout);
+            // A server without an idle connection gets its request later, in `call`.
             let sent = self.server(&placement.address).take_idle().map(|mut stream| {
                 let socket = Arc::clone(stream.writer().socket());
                 let keep_waiting = || wait.may_continue(&socket);
@@ -378,7 +380,7 @@ impl ChunkClient {
             }
         }
 
-        // Every snapshot voids the writers' tokens.
+        // Every snapshot voids the writers' tokens, so an expired one is routine and gets no warning.
         if fault.cause != ChunkCause::TokenExpired {
             let chunk = &grant.chunk;
             tracing::warn!(chunk = %chunk.chunk, version = %chunk.version, %fault, %error, "a write chain failed");

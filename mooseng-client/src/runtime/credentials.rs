@@ -55,7 +55,8 @@ impl Credentials {
         let node = options
             .open_certificate(key.is_some())
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
-        // With the key, the expired certificate of an export would be replaced by one for the whole namespace.
+        // A client whose certificate confines it to an export (0 is none) drops the key. With the key, it would replace
+        // an expired certificate by one for the whole namespace.
         let key = match key {
             Some(key) if node.identity().is_none_or(|own| own.subject.export == 0) => Some(key),
             _ => None,
@@ -86,7 +87,7 @@ impl Credentials {
         // The agent's thread owns this function, so any panic there drops the guard.
         let guard = PanicGuard::new(Arc::clone(failure));
         let list = move || if guard.has_failed() { Vec::new() } else { masters.lock().list() };
-        // A second agent stops at once.
+        // If an agent is already running, the new one is dropped, which stops it.
         drop(self.agent.set(Agent::start(caller, list)?));
         Ok(())
     }
@@ -94,7 +95,8 @@ impl Credentials {
     /// Records a leader's reply to a keep-alive.
     pub(crate) fn leader_replied(&self, leader: &str, is_root: bool, policy: Option<pb::PolicyVersion>) {
         let mut masters = self.masters.lock();
-        *(if is_root { &mut masters.root_leader } else { &mut masters.any_leader }) = Some(leader.to_owned());
+        let known = if is_root { &mut masters.root_leader } else { &mut masters.any_leader };
+        *known = Some(leader.to_owned());
         drop(masters);
         self.lockout.admitted();
         self.endpoint.policy_seen(policy);

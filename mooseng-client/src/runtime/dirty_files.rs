@@ -71,7 +71,7 @@ impl DirtyFileQueue {
         self.threads.spawn("dirty-files", move || work(&shared))
     }
 
-    /// Records the session's reservation.
+    /// Records the chunkserver space that the masters have reserved for this session's closed files.
     pub(crate) fn set_reserved(&self, bytes: Option<u64>) {
         self.shared.state.lock().files.set_reserved(bytes);
     }
@@ -102,8 +102,8 @@ impl DirtyFileQueue {
         let mut state = self.shared.state.lock();
         let before = state.files.due();
         // Checked under the lock, so that a later recall of the delegation finds the file here.
-        let may = !state.closed && is_delegated();
-        let is_held = may && state.files.hold_sized(inode, bytes, self.shared.clock.monotonic());
+        let may_hold = !state.closed && is_delegated();
+        let is_held = may_hold && state.files.hold_sized(inode, bytes, self.shared.clock.monotonic());
         let is_sooner = state.files.due() != before;
         drop(state);
         if is_sooner {
@@ -193,6 +193,7 @@ impl DirtyFileState {
     pub(crate) fn next(&self) -> Option<Vec<InodeId>> {
         let mut state = self.state.lock();
         loop {
+            // Once the queue is closed, all files are due.
             let now = if state.closed { Duration::MAX } else { self.clock.monotonic() };
             let due = state.files.take(now);
             if !due.is_empty() {
@@ -228,7 +229,8 @@ impl DirtyFileState {
         self.state.lock().files.lost(self.clock.monotonic());
     }
 
-    /// Makes all unordered files except `except` due. Returns those files, and the files that the caller must now save.
+    /// Makes all unordered files except `except` due. Returns those files, which the caller must wait for, and the
+    /// batch that it must now save itself.
     pub(crate) fn take_all_except(&self, except: Option<InodeId>) -> (Vec<InodeId>, Vec<InodeId>) {
         let mut state = self.state.lock();
         let mut earlier = state.files.expedite(|inode| Some(inode) != except);

@@ -30,7 +30,7 @@ pub(crate) struct Confinement {
 }
 
 impl Confinement {
-    /// Asks the masters in turn, if the client's certificate names an export. This needs no leader.
+    /// Asks the masters in turn, which needs no leader. Returns `None` if the client's certificate names no export.
     pub(crate) fn fetch(
         identity: &Identity,
         masters: &[String],
@@ -42,7 +42,7 @@ impl Confinement {
         }
         let begun = clock.monotonic();
         let caller = identity.caller_of_masters(0, 0);
-        let mut last = String::new();
+        let mut last_error = String::new();
         let ask = |address: &str| -> std::result::Result<_, CallError> {
             let (mut stream, _) = FrameStream::connect(address, &caller, ATTEMPT_TIMEOUT)?;
             stream.call(&pb::GetExportRequest {}, &[], ATTEMPT_TIMEOUT)
@@ -55,23 +55,24 @@ impl Confinement {
                 interrupt::check()?;
                 match ask(address) {
                     Ok(reply) => return Ok(Some(Self::new(decode(&reply)?))),
+                    // A refusal is the more useful error to report, so a transient one does not replace it.
                     Err(error) if error.is_retryable() && refusals > 0 => {}
                     Err(error) => {
                         refusals += usize::from(!error.is_retryable());
                         is_denied = matches!(error, CallError::Denied { .. });
-                        last = error.to_string();
+                        last_error = error.to_string();
                     }
                 }
             }
             let waited = clock.monotonic().saturating_sub(begun);
             if is_denied {
-                return Err(ClientError::Denied { reason: last });
+                return Err(ClientError::Denied { reason: last_error });
             }
             if refusals > 0 {
-                return Err(ClientError::Rejected { what: WHAT, message: last });
+                return Err(ClientError::Rejected { what: WHAT, message: last_error });
             }
             if waited >= time_limit {
-                return Err(ClientError::GaveUp { what: WHAT, after_ms: waited.as_millis() as u64, last });
+                return Err(ClientError::GaveUp { what: WHAT, after_ms: waited.as_millis() as u64, last: last_error });
             }
             clock.sleep(RETRY_PAUSE);
         }

@@ -20,7 +20,8 @@ pub(crate) struct Failure {
 /// Records a failure if a panic drops it.
 pub(crate) struct PanicGuard<F: Deref<Target = Failure>> {
     failure: F,
-    /// A program may close its files while it unwinds from a panic of its own.
+    /// The thread was already unwinding when the guard was created. Such a panic is no failure of the client: a program
+    /// may close its files while it unwinds from a panic of its own.
     was_panicking: bool,
 }
 
@@ -40,6 +41,7 @@ impl<F: Deref<Target = Failure>> PanicGuard<F> {
 
 impl<F: Deref<Target = Failure>> Drop for PanicGuard<F> {
     fn drop(&mut self) {
+        // The call records a panic that is in progress.
         self.has_failed();
     }
 }

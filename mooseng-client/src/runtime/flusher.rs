@@ -22,7 +22,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_BLOCKED: Duration = Duration::from_secs(5);
 /// The longest sleep of a thread, in case the clock does not advance.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// The most fenced data that waits to be copied to `lost+found`.
+/// The most fenced data, which may no longer be written to its file, that waits to be copied to `lost+found`.
 const RESCUED_BYTES_MAX: usize = 256 << 20;
 /// How often a stall is logged.
 const LOG_EVERY: Duration = Duration::from_secs(30);
@@ -47,6 +47,7 @@ pub(crate) struct WriteBackQueue {
     pool: ThreadPool<Schedule>,
     /// The age at which write-back starts. The rest of `dirty_expire_ms` is for the write-back itself.
     pub(crate) start_age: Duration,
+    /// That rest of `dirty_expire_ms`.
     slack: Duration,
 }
 
@@ -62,8 +63,9 @@ struct Schedule {
     lanes: [BTreeSet<(Duration, InodeId)>; 2],
     /// Where each file waits; `None` while a thread works on it.
     files: BTreeMap<InodeId, Option<(Lane, Duration)>>,
-    /// Files that were scheduled while a thread worked on them.
-    again: BTreeMap<InodeId, Duration>,
+    /// Files that were scheduled while a thread worked on them, with their earliest due time.
+    rescheduled: BTreeMap<InodeId, Duration>,
+    /// The number of threads that work on stalled files.
     retrying: usize,
     /// When the last retry began.
     retried: Duration,
@@ -78,13 +80,14 @@ pub(crate) enum Job {
 }
 
 impl Schedule {
-    /// Returns whether the file is now the first of its lane.
+    /// Queues a file, or moves it within the queue. Returns whether that has made it the first of its lane.
     fn schedule(&mut self, inode: InodeId, lane: Lane, due: Duration) -> bool {
         match self.files.get(&inode).copied() {
             Some(None) => {
-                self.again.entry(inode).and_modify(|again| *again = due.min(*again)).or_insert(due);
+                self.rescheduled.entry(inode).and_modify(|earliest| *earliest = due.min(*earliest)).or_insert(due);
                 return false;
             }
+            // A stalled file keeps its retry time, and a file is never postponed within its lane.
             Some(Some((waits_in, at))) if waits_in == Lane::Stalled || (lane == waits_in && at <= due) => {
                 return false;
             }
@@ -102,8 +105,9 @@ impl Schedule {
         let may_retry = self.retrying < THREADS / 2 || now >= self.retried + RETRY_BLOCKED;
         let stalled = if may_retry { first(Lane::Stalled) } else { None };
         match (first(Lane::Healthy), stalled) {
-            (Some(healthy), Some(stalled)) => {
-                Some(if stalled.0 <= healthy.0.max(now) { stalled } else { healthy })
+            // The stalled file goes first if it is due already, or no later than the healthy one.
+            (Some(healthy @ (healthy_due, ..)), Some(stalled @ (stalled_due, ..))) => {
+                Some(if stalled_due <= healthy_due.max(now) { stalled } else { healthy })
             }
             (healthy, stalled) => healthy.or(stalled),
         }
@@ -145,7 +149,7 @@ impl WriteBackQueue {
         let schedule = Schedule {
             lanes: Default::default(),
             files: BTreeMap::new(),
-            again: BTreeMap::new(),
+            rescheduled: BTreeMap::new(),
             retrying: 0,
             retried: Duration::ZERO,
             rescues: VecDeque::new(),
@@ -219,12 +223,13 @@ impl WriteBackQueue {
         let mut schedule = self.pool.queue();
         schedule.retrying -= usize::from(lane == Lane::Stalled);
         schedule.files.remove(&inode);
-        let again = schedule.again.remove(&inode).map(|due| (Lane::Healthy, due));
-        for (lane, due) in next.into_iter().chain(again) {
+        let rescheduled = schedule.rescheduled.remove(&inode).map(|due| (Lane::Healthy, due));
+        for (lane, due) in next.into_iter().chain(rescheduled) {
             schedule.schedule(inode, lane, due);
         }
     }
 
+    /// Whether a stall may be logged now. After `true`, the result is `false` for `LOG_EVERY`.
     pub(crate) fn should_log(&self, now: Duration) -> bool {
         let mut schedule = self.pool.queue();
         let is_due = now >= schedule.log_at;

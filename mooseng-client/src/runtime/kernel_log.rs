@@ -1,5 +1,7 @@
-//! Lists in the ledger what the kernel may cache, so that a successor can invalidate it.
+//! Lists in the ledger what the kernel may cache, so that the next process of the mount can invalidate it. The ledger
+//! is shared memory that outlives this process.
 //!
+//! An entry is an inode and a name in it. The empty name stands for the inode's attributes, and `.` for its listing.
 //! Each kernel lease adds an entry, and none is removed: a needless invalidation is harmless. A list that has grown too
 //! long is rebuilt from the cache.
 

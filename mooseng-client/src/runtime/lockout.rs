@@ -36,7 +36,11 @@ impl Lockout {
         let mut refusals = self.refusals.lock();
         let refusals = refusals.get_or_insert(Refusals { first: now, confirmed: None });
         self.is_refused.store(true, Ordering::Release);
-        now >= refusals.first + CONFIRM_AFTER && refusals.confirmed.replace(reason.to_owned()).is_none()
+        if now < refusals.first + CONFIRM_AFTER {
+            return false;
+        }
+        let earlier_reason = refusals.confirmed.replace(reason.to_owned());
+        earlier_reason.is_none()
     }
 
     /// Records that a leader has replied.
@@ -58,8 +62,11 @@ impl Lockout {
 
     /// Fails if the client is locked out.
     pub(crate) fn check(&self) -> Result<()> {
-        let reason = self.is_refused().then(|| self.refusals.lock().as_ref()?.confirmed.clone());
-        match reason.flatten() {
+        if !self.is_refused() {
+            return Ok(());
+        }
+        let reason = self.refusals.lock().as_ref().and_then(|refusals| refusals.confirmed.clone());
+        match reason {
             Some(reason) => Err(ClientError::Denied { reason }),
             None => Ok(()),
         }

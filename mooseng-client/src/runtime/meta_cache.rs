@@ -26,7 +26,7 @@ pub(crate) struct SharedCache {
     cache: Mutex<MetaCache>,
     stamps: AtomicU64,
     clock: Arc<dyn Clock>,
-    /// Signalled when kernel leases need invalidating.
+    /// Signalled when kernel leases have ended, and so need invalidating.
     has_ended: Condvar,
     /// Counts of invalidation passes begun and ended, both changed under the cache's lock. A pass invalidates the
     /// kernel leases that had ended when it began.
@@ -149,7 +149,7 @@ impl SharedCache {
         self.kernel_log.lock().push(directory, b".");
     }
 
-    /// Records that the kernel is receiving a negative entry.
+    /// Records that the kernel is receiving a negative entry. Returns whether a lease covers it.
     pub(crate) fn kernel_lease_negative(&self, directory: InodeId, name: &[u8]) -> bool {
         let now = self.now();
         let wall = self.clock.wall();
@@ -330,7 +330,8 @@ impl SharedCache {
         inodes.iter().any(|inode| cache.is_changed_since(*inode, requested_at, now))
     }
 
-    /// Returns an object's cached attributes as adjusted by `adjust`, and their remaining lifetime.
+    /// Returns an object's cached attributes as adjusted by `adjust`, and their remaining lifetime. `adjust` also gets
+    /// the stamp of the request that fetched them.
     pub(crate) fn attr(
         &self,
         inode: InodeId,
@@ -338,7 +339,8 @@ impl SharedCache {
     ) -> Option<(Attributes, Duration)> {
         let known = self.enter().attributes(inode, self.now())?;
         let visible = adjust(known.attr, known.asked);
-        // The file's newer local state may have been dropped meanwhile.
+        // `adjust` ran without the lock. The file's newer local state may have been dropped meanwhile, so the result
+        // counts only if the cache entry is still the latest.
         self.enter().is_latest(&known).then_some((visible, known.left))
     }
 }

@@ -1,4 +1,6 @@
 //! The write-back queue for delegated operations ([`OpQueue`] behind a lock), and the threads that wait for it.
+//!
+//! The queue may also hold *contents*: the data of small new files that were closed before their write-back.
 
 mod contents;
 
@@ -40,7 +42,8 @@ struct State {
     /// Background flushing is suspended until this time.
     paused_until: Duration,
     closed: bool,
-    /// The records of each unsent operation, with the queue's count after it.
+    /// The two ledger records of each unsent operation, with the queue's count of operations after it. Dropping a slot
+    /// removes its record from the ledger.
     records: VecDeque<(u64, [Slot; 2])>,
 }
 
@@ -334,8 +337,9 @@ impl SharedOpQueue {
         self.state.lock().changes.directories().into_iter().collect()
     }
 
-    /// Waits for a task. Also returns the number of `fences` from before it was chosen. Returns `None` once the queue
-    /// is closed or the client is gone.
+    /// Waits for a task. `fences` counts the fences that revoked locks have caused. Its value from before the task was
+    /// chosen is returned too, so that the caller can detect a later fence. Returns `None` once the queue is closed or
+    /// the client is gone.
     pub(crate) fn next_task(
         &self,
         is_alive: impl Fn() -> bool,
@@ -346,22 +350,22 @@ impl SharedOpQueue {
             if state.closed || !is_alive() {
                 return None;
             }
-            let since = fences();
+            let fences_before = fences();
             let now = self.meta_cache.stamp();
             state.changes.expire_numbers(now.at);
             let due = if now.at < state.paused_until {
                 Some(state.paused_until)
             } else if state.changes.wants_numbers() {
-                return Some((Task::Reserve, since));
+                return Some((Task::Reserve, fences_before));
             } else if state.changes.orders_contents() {
                 match state.changes.step(Goal::Due, now.at) {
                     Step::Done => None,
                     Step::Wait(until) => until,
-                    step => return Some((Task::Step(step, now), since)),
+                    step => return Some((Task::Step(step, now), fences_before)),
                 }
             } else {
                 match state.changes.due() {
-                    Some(due) if due <= now.at => return Some((Task::Flush, since)),
+                    Some(due) if due <= now.at => return Some((Task::Flush, fences_before)),
                     due => due,
                 }
             };

@@ -22,6 +22,7 @@ pub(crate) fn try_for_each<T: Sync>(items: &[T], work: impl Fn(&T) -> Result<()>
         }
     };
     std::thread::scope(|scope| {
+        // There is one thread for every two items, and the caller's thread is the first.
         for _ in 1..items.len().div_ceil(2).min(THREADS_MAX) {
             // The other threads do the work of one that fails to start.
             drop(std::thread::Builder::new().name("hand-over".into()).spawn_scoped(scope, run));

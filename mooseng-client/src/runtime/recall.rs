@@ -35,9 +35,10 @@ pub(crate) type Wake = Arc<dyn Fn() + Send + Sync>;
 /// The client's files, as far as a recall concerns them.
 pub(crate) trait RecalledFiles: Send + Sync {
     fn opens(&self) -> MutexGuard<'_, OpenFiles>;
-    /// Has the kernel drop all pages of a file.
+    /// Makes the kernel drop all pages of a file.
     fn drop_pages(&self, inode: InodeId);
-    /// Has the kernel drop the pages that the commit of `version` has outdated. Returns `false` if it has done nothing.
+    /// Makes the kernel drop the pages that the commit of `version` has outdated. Returns `false` if it has done
+    /// nothing.
     fn follow(&self, inode: InodeId, version: u64, written: Written) -> bool;
 }
 
@@ -167,7 +168,8 @@ fn invalidate_files(
     let mut opens = files.opens();
     let mut reply = acknowledge_recall(recall, &mut opens);
 
-    // If the recall names the written ranges, the kernel keeps the file's other pages.
+    // If the recall names the written ranges, the kernel keeps the file's other pages. Such a file is *watched*, and
+    // the acknowledgement lists it.
     let mut watched = BTreeSet::new();
     for commit in &recall.commits {
         let ranges = commit.written.iter().map(|range| range.start..range.end).collect();

@@ -53,7 +53,8 @@ impl Recording {
         self.calls.push_back(call);
     }
 
-    /// Returns the calls from a number on. A watcher of another recording begins with the next call.
+    /// Returns the calls from number `from` on. If `recording` is not this one's id, the watcher is new, and begins
+    /// with the next call.
     fn page(&self, recording: u64, from: u64) -> TracePage {
         let end = self.first + self.calls.len() as u64;
         let from = if recording == self.id { from.min(end) } else { end };
@@ -126,7 +127,7 @@ impl Trace {
         Some(Box::new(RunningCall { trace: Arc::clone(self), call, at: self.clock.monotonic() }))
     }
 
-    /// Returns a page of the recording, which begins now if there is none.
+    /// Returns a page of the recording, and prolongs it. Starts a recording if there is none.
     pub(crate) fn page(&self, recording: u64, from: u64) -> TracePage {
         let until = self.clock.monotonic() + WATCHED_FOR;
         let mut current = self.recording.lock();
@@ -140,7 +141,8 @@ impl Trace {
     /// Ends the recording if its last watcher has gone.
     pub(crate) fn expire(&self) {
         let mut recording = self.recording.lock();
-        if recording.take_if(|recording| recording.until < self.clock.monotonic()).is_some() {
+        if recording.as_ref().is_some_and(|recording| recording.until < self.clock.monotonic()) {
+            *recording = None;
             self.is_on.store(false, Ordering::Relaxed);
         }
     }

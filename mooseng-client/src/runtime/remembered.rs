@@ -15,7 +15,7 @@ pub(crate) struct SavedMasters {
     configured: Vec<String>,
     /// What the root cell's leader has reported last.
     reported: Mutex<Vec<String>>,
-    /// What the files held when the leader was last missed; empty while it replies.
+    /// The masters that the host's files listed at the last `reload`; empty once the leader has replied again.
     reloaded: Mutex<Vec<String>>,
 }
 
@@ -47,7 +47,7 @@ impl SavedMasters {
         let Some(config) = &self.config else { return };
         self.reloaded.lock().clear();
         let before = std::mem::replace(&mut *self.reported.lock(), masters.to_vec());
-        // Only root can write beside the installed configuration.
+        // Only root can write beside the installed configuration, so a failure is normal and is no warning.
         if before != masters
             && let Err(error) = KnownMasters::beside(config).update(&FsDisk, &self.configured, masters)
         {

@@ -24,7 +24,7 @@ const REQUESTS_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct SharedReservations {
     masters: Arc<MasterClient>,
-    /// Nothing is locked while this is held.
+    /// No other lock is taken while this one is held.
     pool: Arc<Mutex<Reservations>>,
     /// Signalled at the end of a request.
     replied: Condvar,

@@ -1,8 +1,11 @@
 //! Revocations of this client's locks, and the check that keeps fenced changes from the masters.
 //!
-//! After a revocation the masters refuse the session's requests, up to the number of its acknowledgement. A change that
-//! was prepared before the fence must therefore not get a later number. A thread declares what it prepares with
-//! [`Revocations::scope`], and each request is [checked](Revocations::check) once it has its number.
+//! After a revocation the masters refuse the session's requests, up to the number of its acknowledgement. The client
+//! handles the revocation with *fences*, which void the changes that may have relied on the lost locks. A change that
+//! was prepared before its fence must not get a later number, because the masters would accept it.
+//!
+//! Fences are numbered from 1. A thread declares what it prepares with [`Revocations::scope`], and each request is
+//! [checked](Revocations::check) once it has its number.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,13 +55,15 @@ struct Fenced {
 
 #[derive(Debug, Default)]
 struct State {
-    /// How often the client has heard of a revocation, and how many of these it has handled.
+    /// How many reports of a revocation the client has received, and how many of these it has handled.
     heard: u64,
     handled: u64,
     /// Whether a thread handles them. A client without a mount takes no locks.
     is_served: bool,
     files: BTreeMap<InodeId, Fenced>,
+    /// The number of the last fence that hit each program.
     programs: BTreeMap<Program, u64>,
+    /// The number of the last fence that counts for every file and program, because the two maps were full.
     everything: u64,
 }
 
@@ -112,7 +117,8 @@ impl Revocations {
         self.changed.notify_all();
     }
 
-    /// Waits for a revocation, and returns the count to pass to [`Revocations::handled`]. `None` at the end.
+    /// Waits for a revocation, and returns the count to pass to [`Revocations::handled`]. Returns `None` once the
+    /// handling of revocations has ended.
     pub(crate) fn next(&self) -> Option<u64> {
         let is_idle = |state: &mut State| state.is_served && state.heard == state.handled;
         let mut state = self.state.lock();
@@ -129,7 +135,8 @@ impl Revocations {
 
     /// Waits until the revocations heard of so far are handled, for about `limit` at most.
     pub(crate) fn await_handled(&self, limit: Duration) -> Result<()> {
-        if !self.is_pending.load(Ordering::Acquire) || SCOPE.get().0 == Subject::Acknowledgement {
+        // The thread that handles the revocation must not wait for itself.
+        if !self.is_pending.load(Ordering::Acquire) || matches!(SCOPE.get(), (Subject::Acknowledgement, _)) {
             return Ok(());
         }
         let mut state = self.state.lock();
@@ -166,7 +173,8 @@ impl Revocations {
         self.fences.load(Ordering::Acquire)
     }
 
-    /// Runs `prepare`, whose requests are about `subject`. Data counts from the start of the call that writes it.
+    /// Runs `prepare`, whose requests are about `subject`. A scope for data within one for names keeps the outer start,
+    /// so that a fence counts from the start of the call that writes the data.
     pub(crate) fn scope<T>(&self, subject: Subject, prepare: impl FnOnce() -> T) -> T {
         match (SCOPE.get(), subject) {
             ((Subject::Names(_), since), Subject::Data(_)) => Self::scope_since(subject, since, prepare),
@@ -192,7 +200,7 @@ impl Revocations {
         }
         let state = self.state.lock();
         let file = |inode| state.files.get(&inode).copied().unwrap_or_default();
-        let last = match subject {
+        let last_fence = match subject {
             Subject::Unaffected | Subject::Acknowledgement => return Ok(()),
             Subject::Batch => self.fences(),
             Subject::Names(program) => {
@@ -202,7 +210,7 @@ impl Revocations {
             Subject::Data(inode) => file(inode).data,
             Subject::Locks(inode) => file(inode).locks,
         };
-        if last.max(state.everything) > since { Err(FsError::LocksRevoked.into()) } else { Ok(()) }
+        if last_fence.max(state.everything) > since { Err(FsError::LocksRevoked.into()) } else { Ok(()) }
     }
 }
 

@@ -16,7 +16,7 @@ pub(crate) const APPLY_TIME: Duration = Duration::from_millis(100);
 /// The ranges that other clients have written.
 pub(crate) type Written = Vec<Range<u64>>;
 
-/// A drop that must not overtake a reply.
+/// A drop of pages that is delayed until `at`, so that the kernel first applies a reply that is on its way.
 #[derive(Debug, Clone, Copy)]
 struct DelayedDrop {
     at: Instant,
@@ -26,9 +26,9 @@ struct DelayedDrop {
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None` stands for all pages.
+    /// The files that are due, with the ranges to drop. `None` stands for all pages.
     files: BTreeMap<InodeId, Option<Written>>,
-    /// The files that join them at these times, or once they are awaited.
+    /// The delayed drops. Each moves to `files` at its time, or as soon as a thread waits for it.
     later: BTreeMap<InodeId, DelayedDrop>,
     /// The file whose cache is being dropped.
     in_progress: Option<InodeId>,
@@ -42,11 +42,12 @@ impl State {
         self.in_progress == Some(inode) || self.files.contains_key(&inode) || self.later.contains_key(&inode)
     }
 
+    /// Moves the delayed drops that are due to `files`.
     fn advance(&mut self, is_due: impl Fn(InodeId, Instant) -> bool) {
         let due: Vec<_> = self.later.extract_if(.., |inode, later| is_due(*inode, later.at)).collect();
         for (inode, later) in due {
-            let end = later.from..u64::MAX;
-            self.queue(inode, if later.from == 0 { None } else { Some(vec![end]) });
+            let tail = later.from..u64::MAX;
+            self.queue(inode, if later.from == 0 { None } else { Some(vec![tail]) });
         }
     }
 
@@ -74,6 +75,7 @@ impl StalePages {
         self.state.lock().listening = true;
     }
 
+    /// Queues all pages of a file.
     pub(crate) fn note(&self, inode: InodeId) {
         self.note_written(inode, None);
     }

@@ -269,6 +269,7 @@ fn receive_frame<R: Rpc>(
     loop {
         let frame = receive(stream.reader())?;
         match frame.header.request {
+            // A push, and a late reply to an abandoned request, are skipped.
             _ if frame.header.flags & FLAG_REPLY == 0 => {}
             request if request < id => {}
             request if request == id => return Ok(frame),

@@ -96,7 +96,9 @@ impl Workers {
 
     /// Queues a job. If that fails, runs it on this thread without interrupts.
     pub(crate) fn submit_or_run(&self, job: impl FnOnce() + Send + 'static) {
-        self.submit(job).unwrap_or_else(interrupt::masked);
+        if let Err(job) = self.submit(job) {
+            interrupt::masked(job);
+        }
     }
 
     /// Queues a job in a lane, or drops it like [`Self::try_submit`].

@@ -11,13 +11,14 @@ use crate::pure::chunk::Placement;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repetition {
     Allowed,
-    /// The server may have forwarded the request before it died. That one could arrive after later writes, unless the
-    /// caller learns of the fault and raises the chunk's version.
+    /// The server may have forwarded the request before it died. The forwarded request could arrive after later writes.
+    /// The caller must therefore receive the fault, so that it raises the chunk's version.
     Forbidden,
 }
 
 impl ChunkClient {
-    /// Runs `exchange` on a connection. One that was closed while idle is replaced.
+    /// Runs `exchange` on a connection. If an idle one turns out to be closed, and `repetition` allows it, the exchange
+    /// runs again on a new one.
     pub(super) fn with_stream<T>(
         &self,
         placement: &Placement,
@@ -25,7 +26,7 @@ impl ChunkClient {
         mut exchange: impl FnMut(&mut FrameStream) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
         let server = self.server(&placement.address);
-        let mut outcome = None;
+        let mut final_on_idle = None;
         let idle = match repetition {
             Repetition::Allowed => server.take_idle(),
             Repetition::Forbidden => server.take_open(),
@@ -40,10 +41,10 @@ impl ChunkClient {
                 server.clear_idle();
             }
             if !is_closed || repetition == Repetition::Forbidden {
-                outcome = Some((result, stream));
+                final_on_idle = Some((result, stream));
             }
         }
-        let (outcome, stream) = match outcome {
+        let (outcome, stream) = match final_on_idle {
             Some(done) => done,
             None => match self.dial(placement, self.timers.get().probe()) {
                 Ok(mut stream) => (exchange(&mut stream), stream),
@@ -76,6 +77,7 @@ impl ChunkClient {
         }
     }
 
+    /// Logs a failed connection, and makes reads avoid its server. Returns `error` unchanged.
     pub(super) fn lost(&self, placement: &Placement, error: CallError) -> CallError {
         tracing::warn!(address = placement.address, %error, "a chunkserver failed a request");
         self.hedging().lost(placement.server, self.clock.monotonic());

@@ -88,13 +88,13 @@ struct Pending {
 type Reply = (pb::ReadChunkReply, Bytes);
 
 impl Pending {
-    /// Receives available data, waiting at most `wait` per step. Returns `None` if the reply is incomplete. With `all`
-    /// it continues for up to `wait` while data arrives; otherwise only while data is buffered in user space, which
-    /// polling would not report.
+    /// Receives available data, waiting at most `wait` per step. Returns `None` if the reply is incomplete. With
+    /// `is_only_request` it continues for up to `wait` while data arrives; otherwise only while data is buffered in
+    /// user space, which polling would not report.
     fn receive(
         &mut self,
         wait: Duration,
-        all: bool,
+        is_only_request: bool,
         client: &ChunkClient,
     ) -> Result<Option<Reply>, CallError> {
         self.stream.reader().set_timeout(Some(wait))?;
@@ -108,7 +108,8 @@ impl Pending {
                 }
                 Err(error) => return Err(error),
             }
-            if self.payload.as_ref().is_some_and(|payload| self.filled == payload.len())
+            let is_complete = self.payload.as_ref().is_some_and(|payload| self.filled == payload.len());
+            if is_complete
                 && let (Some(reply), Some(payload)) = (self.reply.take(), self.payload.take())
             {
                 return Ok(Some((reply, Bytes::from_owner(payload))));
@@ -121,7 +122,11 @@ impl Pending {
             if lasted >= SLOW_AFTER {
                 client.hedging().moving(self.server_id, lasted, now);
             }
-            if !all || now >= *until.get_or_insert(now + wait) {
+            if !is_only_request {
+                return Ok(None);
+            }
+            let deadline = *until.get_or_insert(now + wait);
+            if now >= deadline {
                 return Ok(None);
             }
         }
@@ -157,7 +162,8 @@ impl<'a> PendingReads<'a> {
     }
 
     /// Waits for a reply, at most `wait` and [`POLL_INTERVAL`], and returns it with the server's position in the
-    /// source. Data is verified block by block; on a mismatch the server is asked to verify its copy.
+    /// source. Data is verified block by block; on a mismatch the server is asked to verify its copy. Returns `None` if
+    /// no reply is complete yet, or if a request was sent again.
     pub(crate) fn wait_for_reply(
         &mut self,
         source: &Source,
@@ -170,6 +176,7 @@ impl<'a> PendingReads<'a> {
         let wanted = pending.wanted;
         let placement = source.servers.get(wanted.place)?;
 
+        // `Ok` means that the request was sent again, and `Err` is the fault that ends it.
         let resent = match result {
             // The server may have closed the connection while it was idle, which says nothing about its copy.
             Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))
@@ -341,7 +348,8 @@ impl Drop for PendingReads<'_> {
     fn drop(&mut self) {
         for mut pending in self.in_flight.drain(..) {
             self.client.metrics.leave(pending.trace, Link::of(&mut pending.stream), Outcome::Lost);
-            // A program's clock may be the cause of the panic.
+            // On a fast link the connection is kept for its late reply. That check reads the clock, which the embedding
+            // program supplies and which may have caused a panic, so it is skipped while unwinding.
             if !std::thread::panicking() && self.client.link_allowance() < POLL_INTERVAL {
                 pending.server.park(pending.stream);
             }

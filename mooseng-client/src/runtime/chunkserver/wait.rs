@@ -43,6 +43,7 @@ impl<'a> Wait<'a> {
         let now = self.client.clock.monotonic();
         let timers = self.client.timers.get();
         let allowance = self.allowance(now);
+        // The server's kernel has not acknowledged the sent data for too long.
         if self.progress.is_path_broken(now, timers.unacknowledged() + allowance) {
             return false;
         }

@@ -88,7 +88,8 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn() -> R,
     ) -> CallOutcome<R::Reply> {
-        // The client polls with these whatever its programs do, so they could use up a small limit by themselves.
+        // The client polls with these two requests whatever its programs do. They are exempt from the rate limit,
+        // because they could use up a small one by themselves.
         if ![pb::GetExportRequest::KIND, pb::ServeS3Request::KIND].contains(&R::KIND) {
             self.throttle().charge(Resource::Requests, 1);
         }
@@ -116,7 +117,8 @@ impl MasterClient {
         oldest.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
     }
 
-    /// Connects to the leader. `probe_replies` is their count when the attempt began.
+    /// Connects to the leader. `probe_replies` is the number of probes that the other masters had answered when the
+    /// attempt began.
     fn dial(
         &self,
         slot: Slot<'_, Connection>,
@@ -252,7 +254,8 @@ impl LeaderCall<'_> {
             CallError::Transport(_) if interrupt::is_overdue() => {
                 Some(CallOutcome::failed(ClientError::Interrupted, self.lacks_reply))
             }
-            // A number that stayed in flight would keep the masters from discarding the replies to later ones.
+            // The caller repeats the request under a new sequence number. A number that stayed in flight would keep the
+            // masters from discarding their stored replies to later ones.
             CallError::Refused(FsError::LeaseHeld)
                 if !self.retry.is_in_doubt()
                     && now.saturating_sub(self.start) >= self.limits.renumber_after =>
@@ -366,7 +369,8 @@ impl ReplyWait {
             masters.watch.probe_others(masters.session().id, self.term, now, waited);
         }
 
-        // If no other master answers probes, only an attempt there can find a new leader.
+        // If there are other masters and none answers probes, only an attempt there can find a new leader. The wait
+        // then ends early, after `TRY_ALONE_MAX`.
         waited < TRY_ALONE_MAX
             || masters.watch.masters().len() == 1
             || masters.watch.probe_replies() != self.probe_replies

@@ -82,7 +82,8 @@ impl FileRequests<'_> {
             count: 1,
             unreadable: true,
         })?;
-        Ok(messages::parse_locate(reply)?.1.pop())
+        let (_, mut located) = messages::parse_locate(reply)?;
+        Ok(located.pop())
     }
 
     pub(crate) fn grant_write(
@@ -93,18 +94,20 @@ impl FileRequests<'_> {
         report: &ChainReport,
     ) -> Result<Granted<Attributes>> {
         self.masters.flush_ops()?;
-        // If no written data is at risk, the file's core does the waiting, which frees the thread between attempts.
+        // If no written data is at risk, the request gives up early and the file's state machine retries it, which
+        // frees the thread between attempts.
         let timers = self.masters.timers();
         let total = if params.nothing_written {
             self.masters.retry.min(timers.grant_try())
         } else {
             self.masters.retry
         };
-        // The leader refuses to drop a region's last copy. The file then tries the server again, which may be back.
-        let may_be_needed = timers.is_wan() && !params.failed.is_empty();
+        // The leader refuses with `LeaseHeld` to drop a failed server that has a region's last copy. The wait is short
+        // in that case, so that the file tries the server again, which may be back.
+        let may_drop_last_copy = timers.is_wan() && !params.failed.is_empty();
         let limit = Limits {
             total,
-            lease_held: if may_be_needed { timers.grant_try() } else { total },
+            lease_held: if may_drop_last_copy { timers.grant_try() } else { total },
             ..total.into()
         };
         let request = |meta| messages::with_chain_report(messages::grant(meta, inode, index, params), report);
@@ -176,7 +179,7 @@ impl FileRequests<'_> {
         timestamp: TimeNs,
         change: Option<SetAttr>,
     ) -> Result<Attributes> {
-        let late = |change| pb::BatchChange {
+        let backdated = |change| pb::BatchChange {
             change: Some(change),
             made_ns: Some(timestamp.raw()),
             content_version: None,
@@ -187,7 +190,7 @@ impl FileRequests<'_> {
             let set = change.map(|change| Change::SetAttr(pb::SetAttrRequest::new(meta, inode, change)));
             pb::BatchRequest {
                 meta: Some(meta),
-                changes: [commit].into_iter().chain(set).map(late).collect(),
+                changes: [commit].into_iter().chain(set).map(backdated).collect(),
             }
         })?;
         self.masters.charge_batch(&reply);
@@ -227,20 +230,23 @@ impl FileRequests<'_> {
         Ok(convert::attributes(reply.attr)?)
     }
 
-    /// Each side is a file and the offset of a chunk.
+    /// Makes a range of one file share the chunks of another. `from` and `to` are each a file and the offset of a chunk
+    /// in it.
     pub(crate) fn share_chunks(
         &self,
         from: (InodeId, u64),
         to: (InodeId, u64),
         length: u64,
     ) -> Result<Attributes> {
+        let (source, source_offset) = from;
+        let (target, target_offset) = to;
         let index = |offset: u64| (offset / mooseng_types::CHUNK_SIZE) as u32;
         let reply = self.masters.mutate("share chunks", |meta| pb::ShareChunksRequest {
             meta: Some(meta),
-            inode: to.0.raw(),
-            index: index(to.1),
-            source: from.0.raw(),
-            source_index: index(from.1),
+            inode: target.raw(),
+            index: index(target_offset),
+            source: source.raw(),
+            source_index: index(source_offset),
             length,
         })?;
         Ok(convert::attributes(reply.attr)?)

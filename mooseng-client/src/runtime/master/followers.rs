@@ -109,11 +109,13 @@ impl FollowerReads<'_> {
         query: &Query,
         parse: impl FnOnce(R) -> std::result::Result<T, BadMessage>,
     ) -> FollowerRead<T> {
-        // An eventual read must not wait for the leader.
+        // A read must reflect this client's queued operations, so they are sent first. Only an eventual read skips
+        // that, because it must not wait for the leader.
         if self.masters.identity.consistency != Consistency::Eventual {
             self.masters.flush_ops()?;
         }
-        // An eventual read may ask a master twice.
+        // An eventual read may ask a master twice: at the `session` level, and again at its own if the master is
+        // behind.
         let tries = 2 * self.masters.router.lock().masters();
         for _ in 0..tries {
             let sent = self.masters.clock.unsuspended();

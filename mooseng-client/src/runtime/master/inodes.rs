@@ -10,7 +10,8 @@ use crate::pure::writeback::access_times::Access;
 use crate::runtime::messages::names::{attr_reply, rename};
 use crate::{ClientError, Result};
 
-/// Masters of an earlier release reject these requests; a cluster below format version 16 refuses the changes.
+/// Converts the rejection by masters of an earlier release, which do not know these requests, to `NotSupported`. A
+/// cluster below format version 16 refuses the changes.
 pub(super) fn supported<T>(reply: Result<T>) -> Result<T> {
     reply.map_err(|error| match error {
         ClientError::Rejected { .. } => FsError::NotSupported.into(),

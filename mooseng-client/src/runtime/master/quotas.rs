@@ -58,7 +58,8 @@ impl QuotaRequests<'_> {
         reply.quotas.iter().map(convert).collect()
     }
 
-    /// Returns the granted credit: zero while sessions hold the rest, and `None` if the account has no quota. For a need of
+    /// Asks for *credit*, a part of a quota that this session may spend without further requests. Returns the granted
+    /// amount: zero while other sessions hold all that is left, and `None` if the account has no quota. For a need of
     /// zero, it also returns which bytes the quota counts.
     pub(crate) fn take_credit(
         &self,
@@ -73,7 +74,8 @@ impl QuotaRequests<'_> {
             need: Some(need.into()),
         })?;
         let counts = (need == Amount::ZERO).then_some(ByteCount::of(reply.counts_allocated));
-        Ok(((!reply.is_unlimited).then(|| quota::amount(reply.granted)), counts))
+        let granted = if reply.is_unlimited { None } else { Some(quota::amount(reply.granted)) };
+        Ok((granted, counts))
     }
 
     pub(crate) fn return_credit(&self, account: Account) -> Result<()> {

@@ -10,7 +10,8 @@ use crate::Result;
 use crate::common::file_request::{FileRequest, VALUE_MAX};
 use crate::runtime::export;
 
-/// Chunks per page. A page of erasure-coded chunks may be shorter, to fit an attribute.
+/// Chunks per page. A page of erasure-coded chunks may be shorter, because the reply must fit into an extended
+/// attribute.
 const PAGE: u32 = 256;
 
 /// The administrative requests that a client makes or relays.
@@ -94,7 +95,7 @@ impl AdminRequests<'_> {
             .map(drop)
     }
 
-    /// The token makes a repetition harmless.
+    /// Relays a request about a job on a directory tree. The job's token in the request makes a repetition harmless.
     pub(crate) fn tree_job(&self, request: &schema::TreeJobRequest) -> Result<Vec<u8>> {
         Ok(self.send_relayed(request)?.encode_to_vec())
     }
@@ -134,7 +135,7 @@ impl AdminRequests<'_> {
         })
     }
 
-    /// Such a request needs no number, because repeating it is harmless.
+    /// Sends a relayed request. It needs no sequence number, because repeating it is harmless.
     fn send_relayed<R: Rpc + Clone>(&self, request: &R) -> Result<R::Reply> {
         self.masters.query(R::NAME, |_| request.clone())
     }

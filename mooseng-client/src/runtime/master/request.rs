@@ -90,7 +90,8 @@ impl MasterClient {
 
         for _ in 0..REVOCATIONS_MAX {
             match across_sessions(self, kind, what, send) {
-                // It was not executed. It gets a new number unless it is fenced once the revocation is handled.
+                // The masters did not execute the request, and it is not fenced so far. The next round waits until the
+                // revocation is handled, checks again, and sends it under a new number.
                 Err(error) if error.is(FsError::LocksRevoked) && self.revocations.check().is_ok() => {
                     self.revocations.note_revocation();
                 }
@@ -164,8 +165,9 @@ fn send_with_one_number<R: Rpc>(
     let make_numbered = || make(number.meta());
     let outcome = within_session(masters, session, limits, what, make_numbered);
 
-    // A master may still apply an interrupted request, and only the reply updates this client's cache. The FUSE layer
-    // has released the caller.
+    // A master may still apply an interrupted request, and only the reply updates this client's cache. The request is
+    // therefore repeated with interrupts masked. No program waits for that, because the FUSE layer has released the
+    // caller.
     if outcome.is_in_doubt && matches!(outcome.result, Err(ClientError::Interrupted)) {
         let repeated =
             interrupt::masked(|| within_session(masters, session, limits.in_doubt(), what, make_numbered));

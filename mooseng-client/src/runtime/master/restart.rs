@@ -22,7 +22,8 @@ impl MasterClient {
         if !self.ledger().is_inherited() {
             return self.open_session(MetaCache::FIRST_EPOCH);
         }
-        // The first keep-alive starts an epoch, which ends the predecessor's delegations.
+        // The session is opened without a read epoch (0). The first keep-alive then starts one, which ends the
+        // delegations of the predecessor, the mount's earlier process.
         self.open_session(0)?;
         // After any numbered request the masters refuse those of the predecessor that are still on their way.
         let restart = |meta| pb::RestartSessionRequest { meta: Some(meta) };
@@ -32,7 +33,8 @@ impl MasterClient {
         }
     }
 
-    /// Below format version 20, write leases end only with their session.
+    /// Below format version 20, write leases end only with their session, so the session is replaced if the predecessor
+    /// held any.
     fn restart_with_earlier_format(&self) -> Result<()> {
         let is_leased =
             |record: &Record| matches!(record, Record::AtRisk(_, risks) if risks.has_any(Risks::LEASED));
@@ -40,6 +42,7 @@ impl MasterClient {
             self.close_session()?;
             return self.open_session(0);
         }
+        // This empty acknowledgement serves as the numbered request that shuts out the predecessor's.
         match self.locks().acknowledge_revocation(&[]) {
             Err(error) if !is_unsupported(&error) => Err(error),
             _ => Ok(()),

@@ -1,5 +1,8 @@
 //! The leader hint shared by all threads of a client, and immediate notification of leader changes.
 //!
+//! The *hint* is the master that the client presumes to lead. Its *term* counts the changes of the hint, and is not a
+//! Raft term.
+//!
 //! A leader change wakes callers that wait for a reply or between attempts, by shutting down their socket or signalling
 //! the condition variable. A new leader announces itself on the session's connection to it. Because an announcement can
 //! be missed, a waiting caller also probes the other masters on those connections.
@@ -173,7 +176,8 @@ impl LeaderWatch {
         next
     }
 
-    /// Waits for `time`, or until the event count differs from `known`.
+    /// Waits for `time`, or until a master reports a change of leader. `known` is the count of such reports that the
+    /// caller has seen.
     pub(super) fn wait(&self, known: u64, time: Duration) {
         self.updates.wait_while_for(&mut self.hint.lock(), |hint| hint.updates() == known, time);
     }
@@ -228,7 +232,7 @@ impl LeaderWatch {
         let link = links.iter().find(|link| *link.address == *address)?;
         let number = link.master;
         let mux = link.mux.upgrade();
-        // The last reference joins the connection's reader, which may need this lock.
+        // If `mux` is the last reference, dropping it joins the connection's reader thread, which may need this lock.
         drop(links);
         if number == 0 || mux?.is_closed() { None } else { Some(number) }
     }
@@ -267,7 +271,11 @@ impl LeaderWatch {
             })
             .collect();
         for (address, mux, is_probing) in links {
-            if mux.is_closed() || is_probing.swap(true, Ordering::AcqRel) {
+            if mux.is_closed() {
+                continue;
+            }
+            let was_probing = is_probing.swap(true, Ordering::AcqRel);
+            if was_probing {
                 continue;
             }
             let request = pb::ResumeSessionRequest { session: session.raw(), ..Default::default() };

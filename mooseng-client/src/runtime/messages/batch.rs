@@ -1,4 +1,6 @@
 //! A batch of delegated operations and contents in flight: its request, and the meaning of its reply. Pure.
+//!
+//! A *content* is the data of a small new file that was closed before its write-back.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -69,7 +71,8 @@ pub fn answers(reply: Result<pb::BatchReply>) -> Result<Vec<pb::BatchAnswer>> {
     match reply {
         Ok(reply) if reply.answers.is_empty() => Err(BadMessage { field: "answers" }.into()),
         Ok(reply) => Ok(reply.answers),
-        // The masters will never accept the first entry.
+        // A refusal of the whole batch is final, and counts as the refusal of its first entry. These two errors concern
+        // the session instead.
         Err(ClientError::Refused(error))
             if !matches!(error, FsError::SessionExpired | FsError::LocksRevoked) =>
         {

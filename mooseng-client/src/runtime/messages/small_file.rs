@@ -39,7 +39,8 @@ impl<S: Borrow<Slot>> SmallFile<S> {
         !matches!(self.content, SmallContent::Packed { stored: None, .. })
     }
 
-    /// Returns the attribute changes to send with the content. The write is dated with the file's last change.
+    /// Returns the attribute changes to send with the content. The masters set the mtime to the write's `timestamp`, so
+    /// only an mtime that differs from it is sent.
     pub(crate) fn attributes(&self) -> Option<SetAttr> {
         let mtime =
             if self.visible.mtime == self.timestamp() { None } else { Some(SetTime::At(self.visible.mtime)) };
@@ -61,7 +62,7 @@ impl<S: Borrow<Slot>> SmallFile<S> {
     /// Returns its entries of a batch request. It must be [ready](SmallFile::is_ready).
     pub(crate) fn changes(&self, meta: pb::RequestMeta) -> impl Iterator<Item = pb::BatchChange> + use<S> {
         let made_ns = Some(self.timestamp().raw());
-        let late = move |change, content_version| pb::BatchChange {
+        let backdated = move |change, content_version| pb::BatchChange {
             change: Some(change),
             made_ns,
             content_version,
@@ -77,12 +78,11 @@ impl<S: Borrow<Slot>> SmallFile<S> {
         let set =
             self.attributes().map(|set| Change::SetAttr(pb::SetAttrRequest::new(meta, self.inode, set)));
         // The expected content version ensures that no other client has written to the file.
-        [pb::BatchChange {
+        let guarded_write = pb::BatchChange {
             ends_delegation: self.ends_delegation,
-            ..late(write, Some(self.visible.content_version))
-        }]
-        .into_iter()
-        .chain(set.map(|set| late(set, None)))
+            ..backdated(write, Some(self.visible.content_version))
+        };
+        [guarded_write].into_iter().chain(set.map(|set| backdated(set, None)))
     }
 
     /// Returns the user of each of its entries, which is unknown.
@@ -96,7 +96,7 @@ impl<S: Borrow<Slot>> SmallFile<S> {
         answers: &mut impl Iterator<Item = pb::BatchAnswer>,
     ) -> Option<Result<Attributes>> {
         let written = answers.next()?;
-        let set = self.attributes().and_then(|_| answers.next());
+        let set = if self.attributes().is_some() { answers.next() } else { None };
         Some(combined_result(self.inode, written, set))
     }
 }

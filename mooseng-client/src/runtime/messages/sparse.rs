@@ -7,7 +7,8 @@ use mooseng_types::{CHUNK_SIZE, InodeId};
 use super::WriteOptions;
 use crate::pure::file::{CommitJob, DataMap, WriteJob};
 
-/// Builds a commit that reports the written and punched blocks. After [`super::commit`], a chunk has no holes.
+/// Builds a commit that reports the written and punched blocks. [`super::commit`] reports none, and the masters then
+/// take the whole chunk for data.
 #[must_use]
 pub fn commit(meta: pb::RequestMeta, inode: InodeId, job: &CommitJob) -> pb::CommitWriteRequest {
     let mut request = super::commit(meta, inode, &job.commit);

@@ -2,7 +2,9 @@
 //!
 //! The order is metadata cache, kernel, acknowledgement (docs/design/leases.md). To invalidate a name or a page, the
 //! kernel needs a lock that a local program may hold while it waits for the masters, which may in turn wait for this
-//! acknowledgement. Only in that case is the acknowledgement sent after invalidating just the attributes.
+//! acknowledgement. Only in that case is the acknowledgement sent *early*, after invalidating just the attributes.
+//!
+//! The invalidator thread works in numbered *passes*. Each invalidates the kernel leases that had ended when it began.
 
 use std::collections::VecDeque;
 use std::io;
@@ -183,7 +185,8 @@ impl KernelLeases {
         meta_cache.end_pass();
     }
 
-    /// Invalidates attributes first: a dentry whose attributes must be refetched exposes no stale data.
+    /// Invalidates the leases in the kernel, and returns them for a repetition. Attributes go first: a dentry whose
+    /// attributes must be refetched exposes no stale data.
     fn invalidate(&self, mut ended: Vec<EndedLease>) -> Vec<EndedLease> {
         for ended in ended.iter_mut().filter(|ended| !ended.has_no_attributes) {
             ended.has_no_attributes = self.kernel.invalidate_attributes(ended.inode);
@@ -221,7 +224,8 @@ impl AwaitedInvalidation {
     fn wait(&self) {
         let RecalledInodes { open, longest_wait, .. } = &self.recalled;
 
-        // The pages go last. The kernel would keep one from a short read whose length the pass makes it ignore.
+        // The pass is awaited before the pages. It makes the kernel ignore the length that a short read implies, and
+        // the kernel would then keep that read's page.
         while !open.is_empty() && !self.meta_cache.await_pass(self.pass, DEADLOCKED) {
             if longest_wait() >= DEADLOCKED || self.meta_cache.now() >= self.deadline {
                 break;

@@ -34,7 +34,8 @@ impl SharedOpQueue {
 
     /// Returns the owner of the files, while it exists.
     pub(crate) fn host(&self) -> Option<Arc<dyn ContentHost>> {
-        self.host.get()?.0.upgrade()
+        let (host, _) = self.host.get()?;
+        host.upgrade()
     }
 
     /// Starts to accept contents, because the cluster's format version permits it.
@@ -55,12 +56,16 @@ impl SharedOpQueue {
         self.notify_progress();
     }
 
-    /// Queues the content of a closed file, if `hold` agrees. Its argument says whether it is queued already.
+    /// Queues the content of a closed file if `hold` agrees, and returns whether it did. The argument of `hold` says
+    /// whether the content is queued already.
     pub(crate) fn closed(&self, inode: InodeId, bytes: u64, hold: impl FnOnce(bool) -> bool) -> bool {
         let mut state = self.state.lock();
         let is_held = !state.closed && hold(state.changes.is_queued(inode));
-        if is_held && state.changes.closed(inode, bytes, self.meta_cache.now()) {
-            self.due.notify_all();
+        if is_held {
+            let is_due_sooner = state.changes.closed(inode, bytes, self.meta_cache.now());
+            if is_due_sooner {
+                self.due.notify_all();
+            }
         }
         is_held
     }
@@ -97,7 +102,7 @@ impl SharedOpQueue {
         self.state.lock().ready.remove(&inode)
     }
 
-    /// Returns the contents of the batch in flight that the masters have not applied.
+    /// Puts back the contents of the batch in flight that the masters have not applied.
     pub(crate) fn put_back(&self, files: impl Iterator<Item = SmallFile>) {
         self.state.lock().ready.extend(files.map(|file| (file.inode, file)));
     }

@@ -32,7 +32,8 @@ impl Limit {
         self.begun = self.begun.saturating_add(1);
     }
 
-    /// Adds spare threads if all threads are busy, and have begun at most one job each since the last review.
+    /// While files are stalled, adds spare threads if all threads are busy and have begun at most one job each since
+    /// the last review. Without stalls, removes the spares.
     pub(super) fn review(&mut self, busy: usize, has_stalls: bool) {
         let threads = self.get();
         let begun = std::mem::take(&mut self.begun);

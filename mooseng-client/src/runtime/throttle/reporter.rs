@@ -1,4 +1,5 @@
-//! Chooses the session that asks for a client's shares, and paces its reports. Pure.
+//! Chooses the session that asks for a client's shares of the rate limits, and paces its reports. A client has one
+//! session for each cell. Pure.
 //!
 //! Only one leader can divide a limit exactly, so the root cell's session has priority. Another takes over while that
 //! one gets no answers, so that a limit can still be changed for a region that is cut off from the root cell's leader.
@@ -20,11 +21,13 @@ const TAKEOVER_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct Reporter {
     /// The cell whose leader has last sent shares, and when.
     answered: Option<(CellId, Duration)>,
+    /// When `demands` were measured.
     measured: Duration,
     demands: Vec<ClientRates>,
 }
 
 impl Reporter {
+    /// Whether this cell's session may ask for shares. A lower cell id has priority, and the root cell's is the lowest.
     fn may_ask(&self, cell: CellId, now: Duration) -> bool {
         self.answered.is_none_or(|(last, at)| cell <= last || now >= at + TAKEOVER_AFTER)
     }
@@ -44,6 +47,7 @@ impl Reporter {
             self.measured = now;
             self.demands = measure();
         }
+        // An infinite demand means that the limit has held the client back.
         let is_unmet = |demand: &ClientRates| {
             Resource::ALL.into_iter().any(|resource| demand.get(resource).is_infinite())
         };
