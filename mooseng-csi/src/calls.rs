@@ -35,6 +35,7 @@ impl Calls {
     ) -> Reply<T> {
         let running = self.begin(object)?;
         let logged = move || {
+            // This moves the whole guard into the closure, so that the object stays marked until the work ends.
             let running = running;
             work().inspect_err(|error| {
                 tracing::warn!(object = running.object, code = ?error.code(), cause = error.message(), "a call has failed");

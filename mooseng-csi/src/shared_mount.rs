@@ -39,10 +39,11 @@ pub fn run_mount(config: &Config, options: &[String]) -> Result<Infallible> {
     Certificate::Client.adopt(config, Scope::Any)?;
     let file = secret::write_client_config(config, "mount.toml")?;
     let program = installed(config);
-    // A dead mount makes even this fail. The mount detaches it.
+    // The error is ignored: the directory may exist, or have a dead mount on it, which the new mount detaches.
     fs::create_dir(config.mount_point()).ok();
     allow_programs(&config.state)?;
-    // The image of this pod may be older than the driver's, and too old for the cluster.
+    // The image of this pod may be older than the driver's, and too old for the cluster. An installed program is
+    // therefore replaced only if it does not run.
     let runs = Command::new(&program)
         .arg("--version")
         .stdout(Stdio::null())
@@ -80,7 +81,8 @@ fn allow_programs(state: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the mount's program by this one, if they differ. Returns false until the mount has installed its first.
+/// Replaces the mount's program by this one, if they differ. Returns false as long as the mount has not installed any
+/// program.
 pub(crate) fn offer_program(config: &Config) -> Result<bool> {
     let Some(old) = unless(&[ErrorKind::NotFound], fs::read(installed(config)))? else { return Ok(false) };
     if old != fs::read(OWN_PROGRAM)? {

@@ -43,7 +43,8 @@ impl Coded for mooseng_tree::Error {
     fn code(&self) -> Code {
         match (self.downcast_ref::<AdminError>(), self.downcast_ref::<io::Error>().map(Coded::code)) {
             (Some(error), _) => error.code(),
-            // The job has ended, and its token would only give the same result again.
+            // The tree job itself has failed. A repeated call would present the same job token and get the same result,
+            // so the code must not be `UNAVAILABLE`.
             (None, None | Some(Code::Unavailable)) => Code::Internal,
             (None, Some(code)) => code,
         }
@@ -60,7 +61,8 @@ pub(crate) fn again(status: Status) -> Status {
     Status::unavailable(status.message())
 }
 
-/// What a deletion finds missing has vanished meanwhile, or moved in a promotion. The next attempt sees which.
+/// Makes the caller repeat a deletion that has failed with `NOT_FOUND`. The missing object has either vanished
+/// meanwhile, or moved in the promotion of a mirror, and the next attempt sees which.
 pub(crate) fn again_if_missing(status: Status) -> Status {
     if status.code() == Code::NotFound { again(status) } else { status }
 }

@@ -16,9 +16,10 @@ use crate::wire::{self, Unit};
 /// the volume's own quota gives the total and the use where it has a limit.
 pub(super) fn of(volume: &OwnedFd) -> Result<[wire::Usage; 2], Status> {
     let around = rustix::fs::fstatvfs(volume).map_err(io::Error::from).during("get the volume's usage")?;
-    let own =
+    let status =
         own_quota(volume).map_err(|error| Status::unavailable(format!("get the volume's quota: {error}")))?;
-    let own = own.and_then(|quota| quota.limit.zip(quota.used));
+    // The volume's own quota counts only if it has both a limit and a use.
+    let own = status.and_then(|quota| quota.limit.zip(quota.used));
     let bytes = [around.f_blocks, around.f_bfree, around.f_bavail]
         .map(|blocks| blocks.saturating_mul(around.f_frsize));
     let inodes = [around.f_files, around.f_ffree, around.f_ffree];
@@ -38,6 +39,7 @@ fn own_quota(volume: &OwnedFd) -> anyhow::Result<Option<pb::QuotaStatus>> {
         .find(|quota| quota::account(quota.account).is_ok_and(|owner| owner == account)))
 }
 
+/// Combines the counts from `statfs` with the limit and the use of the volume's `own` quota.
 fn usage(unit: Unit, [total, free, available]: [u64; 3], own: Option<(u64, u64)>) -> wire::Usage {
     let (total, used) =
         own.filter(|(limit, _)| *limit != UNLIMITED).unwrap_or((total, total.saturating_sub(free)));

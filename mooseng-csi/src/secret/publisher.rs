@@ -44,7 +44,8 @@ fn publish(config: &Config, name: &str, certificate: Certificate, last: &mut Las
 struct LastPatch(Option<(String, Instant)>);
 
 impl LastPatch {
-    /// `patch` is what the pod's files of the Secret still need.
+    /// Sends a new patch at once. `patch` is what the pod's files of the Secret still need, so if the same one is still
+    /// needed after `SHOWN_WITHIN`, the Secret has not kept it. It is then sent again, and the call fails.
     fn send_if_due(&mut self, patch: &str, now: Instant, send: impl FnOnce() -> Result<()>) -> Result<()> {
         let accepted = match &self.0 {
             Some((sent, accepted)) if sent == patch => *accepted,

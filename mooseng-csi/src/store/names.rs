@@ -1,7 +1,7 @@
 //! Ties each name to one id, before anything is created under that id.
 //!
-//! The tie is a symbolic link, which is created exclusively and with its content. That content is the id, and the terms of
-//! the request.
+//! The tie is a symbolic link, which is created exclusively and with its content. That content is the id, and the
+//! *terms*: the request's parameters that a repeated request must match, such as a volume's class and source.
 
 use std::io::ErrorKind;
 

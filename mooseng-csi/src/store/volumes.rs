@@ -52,7 +52,8 @@ impl Store {
     /// Returns the volume's id and size.
     pub(crate) fn create_volume(&self, label: Label, new: &NewVolume) -> Result<(Id, u64), Status> {
         let id = self.reserve(Kind::Volume, Id { label, tag: SystemEntropy.next_u64() }, &new.terms())?;
-        // The caller does not know the id yet, so it must not give up while anything remains under it.
+        // The caller does not know the id yet, so it could never delete what remains under it. Errors therefore make it
+        // repeat the call, and a final one is returned only after everything is removed.
         if self.find(&id.entry(DATA)).map_err(again)?.is_none()
             && let Err(error) = self.build(&id, new)
         {
@@ -149,7 +150,7 @@ impl Store {
         cloned.map(drop).during(format_args!("clone {path}"))
     }
 
-    /// Returns the quota of a volume that exists.
+    /// Returns the byte limit of a volume's quota, or `None` if it has none yet. Fails if the volume does not exist.
     fn size(&self, id: &Id) -> Result<Option<u64>, Status> {
         let data = self.directory(&id.entry(DATA))?;
         let around = self.masters.call_leader(&pb::GetQuotasRequest { inode: data.raw(), owners: false });
@@ -160,7 +161,7 @@ impl Store {
         Ok(own.and_then(|quota| quota.hard).map(|limit| limit.bytes).filter(|bytes| *bytes != UNLIMITED))
     }
 
-    /// As on a disk, the holes of sparse files take none of the size.
+    /// Sets the volume's size. As on a disk, the holes of sparse files take none of the size.
     fn set_quota(&self, id: &Id, bytes: u64, hard_inodes: Option<u64>) -> Result<(), Status> {
         let request = schema::SetQuotaRequest {
             account: Some(pb::QuotaAccount::default()),
