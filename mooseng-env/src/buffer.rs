@@ -98,8 +98,8 @@ impl BufferPool {
         first
     }
 
-    /// Keeps memory for reuse, or returns it if the pool has enough. Kept memory counts against the budget, so that all
-    /// classes together stay below it.
+    /// Keeps memory for reuse. If the pool has enough, gives it back to the caller, who unmaps it outside the lock.
+    /// Kept memory counts against the budget, so that all classes together stay below it.
     fn keep(&self, state: &mut State, class: usize, pages: Pages) -> Option<Pages> {
         let kept: usize = state.free.iter().zip(CLASSES).map(|(free, size)| free.len() * size).sum();
         if kept + state.used_bytes + CLASSES[class] > self.budget_bytes {

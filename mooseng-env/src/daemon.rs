@@ -20,7 +20,7 @@ pub use crate::compat::keep_pages_small;
 /// ("info", "mooseng_master=debug"), `info` by default. A second call changes nothing.
 pub fn start_logging(json: bool) {
     let filter = EnvFilter::try_from_env("MOOSENG_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    // This library logs each missing object as an error, and signatures as details.
+    // The S3 library `s3s` is silenced: it logs each missing object as an error, and signatures at the detailed levels.
     let filter = "s3s=off".parse().into_iter().fold(filter, EnvFilter::add_directive);
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_target(false);
@@ -102,7 +102,8 @@ impl DirLock {
 
 impl Drop for DirLock {
     fn drop(&mut self) {
-        // Closing alone would leave the lock with a child that is being started.
+        // A child process that is being started shares the descriptor until its `exec`, so closing alone would leave
+        // the lock held.
         drop(self.file.unlock());
     }
 }

@@ -14,7 +14,8 @@ pub struct FairOrder<K> {
 }
 
 impl<K: Copy + Ord> FairOrder<K> {
-    /// Creates an order in which a competitor may fall behind by `credit_max`, and so cannot save up for a longer burst.
+    /// Creates an order in which a competitor's charge counts as at most `credit_max` below the highest that was
+    /// served. An idle competitor thus cannot save up for a longer burst.
     #[must_use]
     pub fn new(credit_max: Duration) -> Self {
         Self { charged: BTreeMap::new(), waiting: BTreeSet::new(), level: credit_max, credit_max }

@@ -138,6 +138,8 @@ struct Connection<I> {
 }
 
 impl<I: Unpin> Connection<I> {
+    /// Returns the stream, or an error once the connection has ended. Polling the deadline and the displacement also
+    /// makes either wake the task.
     fn io(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut I>> {
         self.has_ended = self.has_ended
             || self.deadline.as_mut().poll(context).is_ready()

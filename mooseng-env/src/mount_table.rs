@@ -49,8 +49,10 @@ pub(crate) fn parse(line: &[u8]) -> Option<Entry> {
     let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
     let text = |at: usize| str::from_utf8(fields.get(at)?).ok();
     let separator = fields.iter().position(|field| *field == b"-")?;
-    // The type has no subtype on old kernels, and if root mounted with an earlier release.
-    let kind = (text(separator + 1), text(separator + 2));
+    // The type has no subtype on old kernels, and if root mounted with an earlier release. The source then identifies
+    // MooseNG.
+    let kind = text(separator + 1);
+    let source = text(separator + 2);
     Some(Entry {
         id: text(0)?.parse().ok()?,
         device: text(2)?.to_owned(),
@@ -60,8 +62,8 @@ pub(crate) fn parse(line: &[u8]) -> Option<Entry> {
         options: [fields.get(5)?, fields.get(separator + 3)?]
             .map(|list| String::from_utf8_lossy(list))
             .join(","),
-        is_automount: kind.0 == Some("autofs"),
-        is_mooseng: matches!(kind, (Some("fuse.mooseng"), _) | (Some("fuse"), Some("mooseng"))),
+        is_automount: kind == Some("autofs"),
+        is_mooseng: matches!((kind, source), (Some("fuse.mooseng"), _) | (Some("fuse"), Some("mooseng"))),
     })
 }
 

@@ -18,6 +18,7 @@ type Ids = (u32, u32);
 #[derive(Debug)]
 #[must_use = "its effect ends when it is dropped"]
 pub struct AsOwner {
+    /// The ids to restore; `None` if they were not changed.
     before: Option<Ids>,
     _this_thread: PhantomData<*const ()>,
 }
@@ -34,7 +35,9 @@ impl AsOwner {
 
 impl Drop for AsOwner {
     fn drop(&mut self) {
-        if let Some(Err(error)) = self.before.map(switch) {
+        if let Some(before) = self.before
+            && let Err(error) = switch(before)
+        {
             tracing::warn!(%error, "failed to restore the capabilities of this thread");
         }
     }

@@ -34,7 +34,9 @@ struct Process {
     arguments: Vec<OsString>,
     instance: u64,
     refusal: Mutex<String>,
+    /// The daemon is shutting down for a restart.
     restarting: AtomicBool,
+    /// `SIGTERM` or `SIGINT` has arrived, which overrides a restart.
     terminated: Arc<AtomicBool>,
 }
 
@@ -51,7 +53,8 @@ pub struct RestartStatus {
 pub fn enable() -> io::Result<()> {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let executable = std::env::current_exe()?;
-    // The name as given may be a symbolic link that an upgrade redirects.
+    // The name as given may be a symbolic link that an upgrade redirects, so it is preferred to the resolved path. It
+    // must be absolute and lead to this program.
     let named = arguments.first().map(PathBuf::from).filter(|path| path.is_absolute());
     let named = named.filter(|path| path.canonicalize().is_ok_and(|path| path == executable));
     let terminated = Arc::<AtomicBool>::default();

@@ -44,6 +44,7 @@ impl StoppableClock {
     pub fn advance(&self, step: Duration) {
         let mut state = self.state();
         state.now += step;
+        // A stopped clock stays stopped, and `STANDSTILL_MAX` counts anew.
         state.stopped_since = state.stopped_since.map(|_| Instant::now());
     }
 

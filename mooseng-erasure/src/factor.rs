@@ -29,15 +29,15 @@ impl Factor {
             high[at] = multiply(value, (at as u8) << 4);
             at += 1;
         }
-        let mut bit = 0;
-        while bit < 8 {
-            let product = multiply(value, 1 << bit);
-            let mut of = 0;
-            while of < 8 {
-                rows[7 - of] |= (product >> of & 1) << bit;
-                of += 1;
+        let mut input_bit = 0;
+        while input_bit < 8 {
+            let product = multiply(value, 1 << input_bit);
+            let mut output_bit = 0;
+            while output_bit < 8 {
+                rows[7 - output_bit] |= (product >> output_bit & 1) << input_bit;
+                output_bit += 1;
             }
-            bit += 1;
+            input_bit += 1;
         }
         Self { low, high, bits: u64::from_le_bytes(rows) }
     }

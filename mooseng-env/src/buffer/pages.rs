@@ -37,12 +37,13 @@ impl Pages {
     }
 
     /// Maps a huge page, if available, and splits it into slices of `length` bytes: the first and the rest. It is
-    /// physically contiguous, so a disk transfers a slice in one request. With normal pages each is a separate segment,
-    /// and few disks accept 256.
+    /// physically contiguous, so a disk transfers a slice in one request. With normal pages, each page is a separate
+    /// segment of the request, and few disks accept the 256 segments of 1 MiB.
     ///
     /// # Panics
     /// As [`Pages::new`].
     pub(super) fn split_huge_page(length: usize) -> (Self, Vec<Self>) {
+        // Twice the size contains an aligned huge page. The parts before and after it are dropped, and so unmapped.
         let around = Self::new(2 * HUGE);
         let before = around.start.align_offset(HUGE);
         let (_, page) = around.split_at(before);

@@ -72,6 +72,7 @@ fn canonical(key: &'static str, written: &[String], listen: &Address) -> Result<
 fn check_listener(listen: &Address, storage: &Address) -> Result<(), ConfigError> {
     let needs_ipv6 = storage.ip().is_some_and(|ip| ip.is_ipv6());
     let has_ipv6 = listen.ip().is_some_and(|ip| ip.is_ipv6());
+    // `[::]` accepts both IPv4 and IPv6, and an IPv4 wildcard only IPv4.
     if listen.host() == storage.host() || (listen.is_wildcard() && (has_ipv6 || !needs_ipv6)) {
         return Ok(());
     }

@@ -73,7 +73,8 @@ impl Keys {
     }
 }
 
-/// Parses TOML text. The offsets of the overrides lie past its end.
+/// Parses TOML text. Each override is a key and a value that replace the text's. It gets an offset past the end of the
+/// text, by which later steps recognise it.
 pub(super) fn parse<T: DeserializeOwned>(
     text: &str,
     overrides: &[(String, String)],
@@ -94,7 +95,8 @@ pub(super) fn parse<T: DeserializeOwned>(
     T::deserialize(Value { text, value: &root, unit: None, needs_unit: false })
 }
 
-/// A value and its place in the text, for a program that edits the file.
+/// A value and its place in the text, for a program that edits the file. The fields are the start, the end and the
+/// value.
 #[derive(Debug, serde::Deserialize)]
 pub struct Spanned<T>(usize, usize, T);
 
@@ -141,6 +143,7 @@ pub fn keys<T: DeserializeOwned>() -> &'static [&'static str] {
     }
 
     let mut keys: &[&str] = &[];
+    // The probe always fails, after it has recorded the keys.
     drop(T::deserialize(Probe(&mut keys)));
     keys
 }
@@ -169,7 +172,7 @@ impl<'a> Value<'a> {
     fn whole_number(self) -> Option<i128> {
         match self.value.get_ref() {
             DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix()).ok(),
-            // `1.000` may be a thousand.
+            // `1.000` is not accepted, because its writer may mean a thousand.
             DeValue::Float(number) if !number.as_str().ends_with(".000") => {
                 let number = number.as_str().parse::<f64>().ok();
                 number
@@ -274,7 +277,8 @@ impl<'de> Deserializer<'de> for Value<'_> {
         for (written, value) in in_order {
             let at = written.span().start;
             let (key, has_unit) = find_key(written.get_ref(), keys);
-            if at > self.text.len() {
+            let is_override = at > self.text.len();
+            if is_override {
                 entries.retain(|entry| entry.key != key);
             } else if keys.contains(&key) && entries.iter().any(|entry| entry.key == key) {
                 return Err(Error { at: Some(at), problem: format!("{key} is given twice") });
@@ -327,6 +331,8 @@ fn find_key<'a>(written: &'a str, keys: &[&'static str]) -> (&'a str, bool) {
     let has_stem = |key: &&str| Unit::of(key).is_some_and(|(stem, _)| is_spelling_of(written, stem));
     match keys.iter().copied().find(has_stem) {
         Some(key) => (key, false),
+        // Without a list of keys the table is a map, whose keys must stay whole. Otherwise the key is only for an
+        // error.
         None if keys.is_empty() => (written, true),
         None => (shorten(written), true),
     }

@@ -16,6 +16,7 @@ const REREAD_WINDOW: Duration = Duration::from_secs(60);
 pub struct CacheBypass {
     /// One bit for each offset, in units of the read length, at which such a read began.
     started: u64,
+    /// When a read last bypassed the cache.
     last: Duration,
 }
 
@@ -32,15 +33,16 @@ impl CacheBypass {
         if now.saturating_sub(self.last) > REREAD_WINDOW {
             self.started = 0;
         }
+        // An offset beyond the 64 bits gets no bit, so reads there always bypass the cache.
         let bit = 1_u64
             .checked_shl(u32::try_from(from / length.max(SHARD_READ_MIN)).unwrap_or(u32::MAX))
             .unwrap_or(0);
-        let first = self.started & bit == 0;
-        if first {
+        let is_first_read = self.started & bit == 0;
+        if is_first_read {
             self.started |= bit;
             self.last = now;
         }
-        first
+        is_first_read
     }
 }
 

@@ -39,6 +39,7 @@ impl LateServer {
         let (stop, stopped) = sync_channel(0);
         let threads = Threads::default();
         let wait = move || {
+            // `Some(None)` means that the start has failed; it is not tried again.
             let mut server = None;
             while stopped.recv_timeout(RETRY_PAUSE) == Err(RecvTimeoutError::Timeout) {
                 if server.is_none() && check_local("metrics_listen", &listen).is_ok() {

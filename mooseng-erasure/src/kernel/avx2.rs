@@ -50,9 +50,9 @@ fn table(products: &[u8; 16]) -> __m256i {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn multiply(factor: &Factor, bytes: __m256i) -> __m256i {
-    let half = _mm256_set1_epi8(15);
-    let low = _mm256_and_si256(bytes, half);
-    let high = _mm256_and_si256(_mm256_srli_epi64::<4>(bytes), half);
+    let nibble_mask = _mm256_set1_epi8(15);
+    let low = _mm256_and_si256(bytes, nibble_mask);
+    let high = _mm256_and_si256(_mm256_srli_epi64::<4>(bytes), nibble_mask);
     let low = _mm256_shuffle_epi8(table(&factor.low), low);
     add(low, _mm256_shuffle_epi8(table(&factor.high), high))
 }

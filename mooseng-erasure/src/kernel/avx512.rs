@@ -50,9 +50,9 @@ fn table(products: &[u8; 16]) -> __m512i {
 #[inline]
 #[target_feature(enable = "avx512f,avx512bw")]
 fn multiply(factor: &Factor, bytes: __m512i) -> __m512i {
-    let half = _mm512_set1_epi8(15);
-    let low = _mm512_and_si512(bytes, half);
-    let high = _mm512_and_si512(_mm512_srli_epi64::<4>(bytes), half);
+    let nibble_mask = _mm512_set1_epi8(15);
+    let low = _mm512_and_si512(bytes, nibble_mask);
+    let high = _mm512_and_si512(_mm512_srli_epi64::<4>(bytes), nibble_mask);
     let low = _mm512_shuffle_epi8(table(&factor.low), low);
     add(low, _mm512_shuffle_epi8(table(&factor.high), high))
 }
