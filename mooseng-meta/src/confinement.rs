@@ -60,7 +60,8 @@ pub(crate) struct ConfinedSessions {
     /// Mirrors table `Es`.
     by_session: BTreeMap<SessionId, Confinement>,
     by_root: BTreeSet<(InodeId, ExportId, SessionId)>,
-    /// False only if tables `El` and `Eo` are empty, which saves their lookups.
+    /// False only if no row locates an object: the back-references (`El`) and the rows of deleted objects (`Eo`) are
+    /// both empty. That saves their lookups.
     pub(crate) has_places: bool,
 }
 
@@ -83,14 +84,16 @@ impl ConfinedSessions {
         self.by_root.insert((confinement.root, confinement.export, session));
     }
 
+    /// Returns whether the session was confined.
     pub(crate) fn remove(&mut self, session: SessionId) -> bool {
-        self.by_session
-            .remove(&session)
-            .is_some_and(|old| self.by_root.remove(&(old.root, old.export, session)))
+        let Some(old) = self.by_session.remove(&session) else { return false };
+        self.by_root.remove(&(old.root, old.export, session))
     }
 
     /// Returns the confinement of the newest session of each export whose root is this directory.
     pub(crate) fn rooted_at(&self, root: InodeId) -> impl Iterator<Item = Confinement> {
+        // `by_root` sorts by export and then by session. The last key below an export is therefore the newest session
+        // of the next lower export, and each step skips that export's other sessions.
         let first_of = move |export| (root, export, SessionId::from_raw(0));
         let newest_below =
             move |export| self.by_root.range(first_of(ExportId::NEW)..first_of(export)).next_back();

@@ -1,4 +1,7 @@
 //! The conflicts of a shared directory, and their resolution (docs/design/shared-directories.md).
+//!
+//! Concurrent changes in several regions can give one path several *versions*, each identified by a *dot*. One keeps
+//! the path's own name, and the others appear as *conflict files*.
 
 use mooseng_types::{Attr, FileName, InodeId};
 
@@ -25,7 +28,8 @@ pub struct Resolution {
     pub parent: InodeId,
     /// The path's own name.
     pub name: FileName,
-    /// It gets that name, unless a version that stays has it. `None` if a directory has it.
+    /// The version to keep. It gets the path's own name, unless a version that stays has that name. `None` if a
+    /// directory has the name.
     pub keep: Option<(Dot, InodeId)>,
     /// These are unlinked.
     pub discard: Vec<(Dot, InodeId)>,

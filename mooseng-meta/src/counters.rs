@@ -1,4 +1,5 @@
-//! Counters that change with nearly every command. They are kept in memory and written as one row at each freeze.
+//! Counters that change with nearly every command. They are kept in memory, and written as one row at each *freeze*,
+//! when the changed rows are handed to the store.
 
 use crate::settings::Totals;
 

@@ -30,6 +30,7 @@ impl DetachedGoal {
     }
 
     pub(crate) fn from_index(index: ChunkIndex) -> Self {
+        // A class id has 16 bits, so any greater index is the `u32::MAX` of `OneCopy`.
         u16::try_from(index.raw()).map_or(Self::OneCopy, |class| Self::Class(ClassId::from_raw(class)))
     }
 }

@@ -83,7 +83,8 @@ impl InodeRow {
         self.kind == FileKind::File
     }
 
-    /// Whether it is a file that no quota refuses.
+    /// Whether it is an unnamed file that no quota refuses, because it takes over the content of files that are about
+    /// to be deleted. A regular file has no device number, so `rdev` holds this mark.
     pub(crate) fn is_prepaid(&self) -> bool {
         self.flags.has(InodeFlags::LINKABLE) && self.rdev == mooseng_types::quota::PREPAID
     }
@@ -94,7 +95,8 @@ impl InodeRow {
         if self.flags.has(InodeFlags::PINNED) { Err(FsError::InUse) } else { Ok(()) }
     }
 
-    /// Like `check_movable`, for its last name. A directory with snapshots gives `EBUSY`.
+    /// Like `check_movable`, for its last name. An empty directory with snapshots gives `EBUSY`. One with entries
+    /// passes, so that the caller reports `ENOTEMPTY`.
     pub(crate) fn check_removable(&self) -> Result<(), FsError> {
         if self.flags.has(InodeFlags::SNAPSHOT) && self.size == 0 {
             Err(FsError::InUse)

@@ -38,7 +38,8 @@ pub(crate) struct PriorChunk {
 /// What the changes of a log entry take from it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct EntryContext {
-    /// The leader's stamp. A client's own timestamp never ranks a version.
+    /// The leader's stamp. It ranks the versions of a path in a shared directory, which a client's own timestamp never
+    /// does.
     pub(crate) stamp: TimeNs,
     /// The entry's index.
     pub(crate) index: u64,

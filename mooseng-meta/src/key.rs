@@ -17,6 +17,8 @@
 //! A  inode kind              access ACL (0) or default ACL (1)
 //! s  session                 session           a  session   window of its stored replies
 //! r  session seq             stored reply      l  session chunk   write lease
+//! W  inode                   open tail
+//! mz                         S3 keys           mq         rate limits
 //! k  client                  session of a client          q  session   time at which it lapsed
 //! o  inode                   orphan: an object without a name
 //! g  chunk                   dead chunk: servers that still have to delete it
@@ -193,6 +195,7 @@ pub(crate) fn xattrs(inode: InodeId) -> [u8; 9] {
 pub(crate) const ACLS: &[u8] = b"A";
 
 pub(crate) fn acl(inode: InodeId, kind: AclKind) -> [u8; 10] {
+    // The fill value remains as the last byte.
     let mut key = [u8::from(kind == AclKind::Default); 10];
     key[..9].copy_from_slice(&one(ACLS[0], inode.raw()));
     key
@@ -248,8 +251,9 @@ pub(crate) fn orphan(inode: InodeId) -> [u8; 9] {
     one(b'o', inode.raw())
 }
 
-/// An orphan that may still get a name. The key sorts among the orphans but differs from [`orphan`], which the same
-/// file may need later, so that each is written only once.
+/// Returns the key of an orphan that may still get a name, such as a file made with `O_TMPFILE`. The key sorts among
+/// the orphans but differs from [`orphan`], which the same file may need later. Each of the two keys is thus written
+/// only once, as `delete_written_once` requires.
 pub(crate) fn linkable(inode: InodeId) -> [u8; 10] {
     let mut key = [b'l'; 10];
     key[..9].copy_from_slice(&orphan(inode));
@@ -337,10 +341,11 @@ pub(crate) fn imaged(image: &[u8]) -> &[u8] {
     image.get(IMAGES.len() + 8..).unwrap_or_default()
 }
 
-/// The role of a row in snapshots.
+/// The role of a row in the snapshots that a cell sends to other cells in *rounds*. A round with a base sends only a
+/// *difference*: what has changed since that earlier snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Versioned {
-    /// An inode, a directory entry or a shared path. A difference is a list of these keys.
+    /// An inode, a directory entry or a path of a shared directory. A difference is a list of these keys.
     Listed,
     /// A part of this object, which changes with it.
     PartOf(InodeId),
@@ -425,6 +430,7 @@ pub(crate) fn replicas_on(server: ServerId) -> [u8; 5] {
 }
 
 pub(crate) fn server_replica(server: ServerId, replica: ReplicaId) -> [u8; 14] {
+    // The fill value remains as the last byte.
     let mut key = [replica.index(); 14];
     key[..5].copy_from_slice(&replicas_on(server));
     key[5..13].copy_from_slice(&replica.chunk().raw().to_be_bytes());

@@ -80,6 +80,7 @@ impl Layout {
 
     /// Returns each server with its copy or shard of `chunk`.
     pub fn replicas(&self, chunk: ChunkId) -> impl Iterator<Item = (ServerId, ReplicaId)> {
+        // Every full copy has the index 0, and shards count from 1.
         let (servers, step) = match self {
             Self::Copies(servers) => (servers.as_slice(), 0),
             Self::Striped(stripe) => (stripe.servers(), 1),

@@ -40,7 +40,8 @@ pub struct Locks {
     usage: BTreeMap<SessionId, LockUsage>,
     /// Revocations that the session has not acknowledged.
     pub(crate) revoked: BTreeSet<(SessionId, InodeId)>,
-    /// The number of each session's last acknowledgement. Requests with lower numbers are refused.
+    /// The request number of each session's last acknowledgement of a revocation. Requests with lower numbers are
+    /// refused.
     pub(crate) fences: BTreeMap<SessionId, u64>,
 }
 
@@ -48,7 +49,8 @@ fn of_session(session: SessionId) -> std::ops::RangeInclusive<(SessionId, InodeI
     (session, InodeId::from_raw(0))..=(session, InodeId::from_raw(u64::MAX))
 }
 
-/// Decodes the row of a session's locks on a file. It has none if the file is delegated.
+/// Decodes the row of a session's locks on a file. An empty list means that the file's locks are delegated to the
+/// session.
 fn decode_holding(session: SessionId, value: &[u8]) -> Result<Vec<Lock>, CodecError> {
     let mut r = v1::open(value)?;
     let locks = r.list(|r| r.lock(session))?;
@@ -67,6 +69,7 @@ impl Locks {
     }
 
     fn load_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), CodecError> {
+        // A key is `L`, the letter of its table, and one or two ids of 8 bytes. The `key` module lists the tables.
         let first = key::number_at(key, 2);
         let second = key::number_at(key, 10);
         match (key.get(1), key.len()) {

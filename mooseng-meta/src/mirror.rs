@@ -1,4 +1,8 @@
 //! What a cell's log says about the cells from which it receives rounds (docs/design/mirrors.md).
+//!
+//! A *round* brings the state of a *source* cell as of a snapshot, whose moment is the *cut*. This cell first *stages*
+//! the round's records, unseen by clients. It then *publishes* the round, which can no longer be discarded, and
+//! *installs* it over several log entries.
 
 use bytes::Bytes;
 use mooseng_types::TimeNs;
@@ -78,8 +82,12 @@ impl Source {
             .map_or(self.has_skipped || self.omitted.any(), |round| round.has_conflict || round.omitted.any())
     }
 
-    /// Returns the recovery point: the cut of the last published round, which may still be being installed. A
-    /// merge counts only once it is complete, because it may skip an entry and then needs the round again.
+    /// Returns the recovery point: the cut of the last published round, which may still be being installed. Two kinds
+    /// of round leave it at `installed`:
+    ///
+    /// - A merge into a shared directory counts only once it is complete, because it may skip an entry and then needs
+    ///   the round again.
+    /// - A round that omits files does not reach its cut.
     #[must_use]
     pub fn published(&self) -> Option<SourceCut> {
         let installing = self.round.as_ref().filter(|round| round.phase == InboundPhase::Installing);
@@ -164,7 +172,7 @@ pub(crate) enum Pass {
     Clear,
     /// In a shared directory, replaces the passes from `CheckNames` to `Release`: merges the staged entries.
     Merge,
-    /// Merges the local entries that a full round omits.
+    /// Merges the local entries that a full round does not list.
     MergeOmitted,
     /// Precedes `Clear` in a round that left files out: deletes the staged chunks that it did not want.
     Prune,

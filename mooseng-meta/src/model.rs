@@ -49,7 +49,7 @@ pub(crate) struct Node {
     pub(crate) class: u16,
     /// Its last directory and name, if it is in the trash.
     pub(crate) trashed: Option<(u64, &'static str)>,
-    /// The lease holder of each chunk.
+    /// The chunks by index, each with the session that holds its lease, if any.
     pub(crate) chunks: BTreeMap<u32, Option<usize>>,
 }
 
@@ -406,8 +406,8 @@ impl Model {
         let end = size.min(file.size);
         let ends_after = |index: &u32| (u64::from(*index) + 1) * CHUNK_SIZE > end;
         let shrinks = size < file.size;
-        let mut behind = file.chunks.iter().filter(|(index, _)| ends_after(index));
-        if size != file.size && behind.any(|(_, holder)| holder.is_some() && *holder != session) {
+        let mut affected = file.chunks.iter().filter(|(index, _)| ends_after(index));
+        if size != file.size && affected.any(|(_, holder)| holder.is_some() && *holder != session) {
             return Err(FsError::LeaseHeld);
         }
         let file = self.change(inode);

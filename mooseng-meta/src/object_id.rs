@@ -2,7 +2,8 @@
 
 use mooseng_types::{CellId, ID_COUNT_MAX, InodeId};
 
-/// An object in every cell of a junction: the count of its inode id.
+/// An object in every cell of a junction, such as a primary and its mirrors. It is the *count* of the inode id, the
+/// part without the cell, which is the same in all of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ObjectId(u64);
 

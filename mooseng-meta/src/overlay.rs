@@ -3,6 +3,9 @@
 //!
 //! The masters' log already holds each change, so rows reach the store only in large batches. Reads check the active
 //! rows, the frozen rows and then the store; a scan merges all three.
+//!
+//! The inode numbers of the objects in users' snapshots have no stored rows. Their keys are *shown*: `tree_views`
+//! derives their values.
 
 mod images;
 mod tree_images;
@@ -38,7 +41,8 @@ pub(crate) struct Overlay {
     active_bytes: usize,
     /// The hash of all changes made by entries.
     pub(crate) digest: RollingHash,
-    /// Mirrors its row, which is stored at the end of an entry that changes it.
+    /// The snapshots for rounds to other cells. Mirrors their row, which is stored at the end of an entry that changes
+    /// it.
     snapshots: Snapshots,
     snapshots_changed: bool,
     pub(crate) trees: Catalog,
@@ -71,6 +75,7 @@ impl Overlay {
         self.active_bytes
     }
 
+    /// Returns `None` if only the store can have the row, and `Some(None)` if the overlay has deleted it.
     fn changed(&self, key: &[u8]) -> Option<Option<&Bytes>> {
         self.active
             .get(key)
@@ -175,7 +180,7 @@ impl Overlay {
         self.scan_stored(prefix, from, None, visit);
     }
 
-    /// Like `scan`, for rows that no snapshot shows. It reads nothing from `end` on, not even deleted rows.
+    /// Like `scan`, for keys that are not shown. It reads nothing from `end` on, not even deleted rows.
     fn scan_stored(&self, prefix: &[u8], from: &[u8], end: Option<&[u8]>, visit: Visit<'_>) {
         let from = from.max(prefix);
         if end.is_some_and(|end| end <= from) {
@@ -183,6 +188,7 @@ impl Overlay {
         }
         let mut changes = ChangedRows::new(self, prefix, from, end);
         let mut stopped = false;
+        // For each stored row, this first visits the changed rows up to its key. A change of the same key replaces it.
         let mut merge = |key: &[u8], value: &[u8]| {
             let mut replaced = false;
             while let Some((changed, new)) = changes.next_up_to(key) {
@@ -199,6 +205,7 @@ impl Overlay {
             Some(end) => self.store.scan_before(prefix, from, end, &mut merge),
             None => self.store.scan(prefix, from, &mut merge),
         }
+        // The remaining changed rows follow the last stored one.
         while !stopped {
             match changes.next() {
                 Some((key, Some(value))) => stopped = !visit(key, value),
@@ -294,6 +301,7 @@ impl<'a> ChangedRows<'a> {
             (None, None) => return None,
             (Some(active), Some(frozen)) if active > frozen => self.frozen.as_mut()?,
             (Some(active), frozen) => {
+                // The active row supersedes a frozen one with the same key.
                 if frozen == Some(active) {
                     self.frozen.as_mut()?.next();
                 }

@@ -1,7 +1,8 @@
 //! Pins: the claims of open snapshots on the chunks that their subscribers have yet to fetch.
 //!
-//! A cut writes no pin. An extent is pinned *implicitly* if it changed between a round's base and its cut, and not
-//! since. A row is written only when that is no longer enough.
+//! Taking a snapshot, the *cut*, writes no pin. An extent (a file's data at one chunk index) is pinned *implicitly* if
+//! it changed between the subscriber's previous snapshot and the cut, and not since. A row is written only when the
+//! extent changes again, or its pin is released.
 
 use mooseng_types::{ChunkId, ChunkIndex, ChunkVersion, InodeId};
 

@@ -37,7 +37,8 @@ impl Protection<'_> {
         self.layout.data_regions().all(|lost| outside(lost) >= needed)
     }
 
-    /// Whether there are enough regions for none to hold more shards of this code than may be lost.
+    /// Whether the shards of this code can be spread so that no region holds more of them than the code has parity
+    /// shards.
     #[must_use]
     pub fn fits(self, code: Code) -> bool {
         self.layout.data_regions().count() * usize::from(code.parity()) >= usize::from(code.shards())

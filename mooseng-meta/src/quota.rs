@@ -1,4 +1,7 @@
 //! Quotas, and the credit that sessions hold under them (docs/design/usage.md).
+//!
+//! An *account* is a directory, a user or a group. *Credit* is a share of the room under its quota, which a session may
+//! use without asking the masters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,6 +93,7 @@ pub(crate) struct Quotas {
 }
 
 impl Quotas {
+    /// Whether any directory has a quota. Directories sort before the other accounts.
     pub(crate) fn has_directories(&self) -> bool {
         matches!(self.limits.first_key_value(), Some((Account::Directory(_), _)))
     }

@@ -32,8 +32,10 @@ impl Regions {
     #[must_use]
     pub fn configured(&self, layout: RegionLayout, has_chunks: bool) -> Self {
         let state = match self.state.degraded() {
+            // `Protected` is also the state of a cluster without regions.
             _ if layout.regions.is_empty() => RegionState::Protected,
             _ if !layout.protects_data() => RegionState::Recovering,
+            // A degraded region that still holds data stays degraded.
             Some(region) if layout.holds_data(region) => self.state.clone(),
             _ if layout.data_regions().eq(self.layout.data_regions()) => self.state.clone(),
             _ if has_chunks => RegionState::Recovering,

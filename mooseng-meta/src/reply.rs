@@ -26,14 +26,14 @@ pub enum Reply {
     Changed(u32),
     /// The session has the file's lock delegation.
     Delegated,
-    /// The result of each change in a batch, up to the first refusal. None is itself a batch.
+    /// The result of each change in a batch, up to the first refusal. Batches do not nest.
     Batch(Vec<Reply>),
     /// The command was refused and changed nothing.
     Refused(FsError),
 }
 
 impl Reply {
-    /// Returns the reply as a release stores it whose attributes have no class. All masters must store the same row.
+    /// Returns the reply without storage classes, as an earlier release stores it. All masters must store the same row.
     pub(crate) fn without_classes(self) -> Self {
         let plain = |attr: Attributes| attr.with_class(ClassId::from_raw(0));
         match self {

@@ -28,7 +28,7 @@ pub enum Response {
     Changed(u32),
     /// The session has the file's lock delegation.
     Delegated,
-    /// The result of each change in a batch, up to the first refusal. None is itself a batch.
+    /// The result of each change in a batch, up to the first refusal. Batches do not nest.
     Batch(Vec<Response>),
     /// The command was refused and changed nothing.
     Refused(FsError),

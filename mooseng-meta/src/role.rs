@@ -1,4 +1,8 @@
 //! Which cell of a junction accepts writes, according to a cell's own log.
+//!
+//! That cell is the *primary*, and the others are its mirrors. A *promotion* makes a mirror the primary. In a *planned*
+//! one, the old primary hands over. A *forced* one deposes it, and it becomes a mirror through a *failback*
+//! (docs/design/mirrors.md).
 
 use mooseng_types::{CellId, FileName, InodeId};
 
@@ -82,7 +86,8 @@ impl RoleState {
         self.is_planned && self.role.primary != cell
     }
 
-    /// Returns the number of the request, while mounts must hold new writes and flush the others.
+    /// Returns the number of the request to flush, while mounts must hold back new writes and flush those that they
+    /// have accepted.
     #[must_use]
     pub fn flush_attempt(&self) -> Option<u64> {
         matches!(self.stage, RoleStage::Flushing | RoleStage::Yielding).then_some(self.attempt)

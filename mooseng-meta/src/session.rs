@@ -22,8 +22,8 @@ pub(crate) struct SessionRecord {
     pub(crate) name: String,
 }
 
-/// The range of a session's stored replies. It changes with every request, so it is kept in memory and written at each
-/// freeze.
+/// The range of a session's stored replies. It changes with every request, so it is kept in memory, and written at each
+/// *freeze*, when the changed rows are handed to the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Window {
     /// Replies below this number are discarded, and requests below it are refused.

@@ -1,8 +1,9 @@
 //! The rows that tie a shared directory's [map](crate::crdt) to this cell's inodes.
 //!
 //! After every log entry, each version of a file has one inode with one name, and each name belongs to one path. The
-//! names may lag behind [`Entry::visible`]: changing them needs a recall, so a later entry does it. The paths
-//! may lag behind the rename of a large directory ([`is_moving_paths`](crate::MetaState::is_moving_paths)).
+//! names may lag behind [`Entry::visible`], because the leader must recall the clients' delegations before it changes
+//! them. A later log entry *materializes* them. The paths may lag behind the rename of a large directory
+//! ([`is_moving_paths`](crate::MetaState::is_moving_paths)).
 
 use bytes::Bytes;
 use mooseng_types::{FileName, InodeId};
@@ -17,7 +18,7 @@ pub(crate) const MOVED_PATHS_MAX: usize = 256;
 pub const XATTR_BYTES_MAX: usize = 4096;
 /// The bytes that encode the lengths of an extended attribute.
 pub const XATTR_OVERHEAD: usize = 4;
-/// Maximum size of an ACL. It has its own limit, so that inheritance cannot exceed one.
+/// Maximum size of an ACL. It does not count towards `XATTR_BYTES_MAX`, so inheriting an ACL cannot exceed a limit.
 pub const ACL_BYTES_MAX: usize = 2000;
 
 /// The parent of the root's key. No path has this hash.
@@ -99,6 +100,7 @@ impl PathRow {
     /// Whether the inodes have the names that the entry gives them.
     #[must_use]
     pub fn is_materialized(&self, key: &PathKey) -> bool {
+        // This is a shortcut for the usual path, which has one file and no directory.
         if let ([version], [file], None) = (self.entry.versions(), &self.files[..], self.directory) {
             return !version.is_directory() && version.dot == file.dot && *file.name(key) == key.name;
         }

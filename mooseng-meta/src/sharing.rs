@@ -10,7 +10,8 @@ use crate::key::{self, tree};
 /// What refers to a shared chunk: a position in a file, now or in the past.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Holder {
-    /// [`Self::LIVE_FILE`], the table of a snapshot's image, or from [`Self::PIN`] on a holder that users do not see.
+    /// The kind of holder: [`Self::LIVE_FILE`], or the number of the snapshot whose table has a before-image of the
+    /// position. The values from [`Self::PIN`] on are holders that users do not see.
     pub(crate) table: u64,
     pub(crate) at: (InodeId, ChunkIndex),
 }
@@ -18,11 +19,11 @@ pub(crate) struct Holder {
 impl Holder {
     /// In place of a table: the file as it is now.
     pub(crate) const LIVE_FILE: u64 = 0;
-    /// Added to the number of a mirror's snapshot.
+    /// The pin of a round to a mirror is this plus the number of the round's snapshot.
     pub(crate) const PIN: u64 = 1 << 63;
     /// The [stand-in](crate::op::stand_in) of a leased chunk.
     pub(crate) const STAND_IN: u64 = Self::PIN | 1 << 61;
-    /// Added to the cell from which a patch is imported.
+    /// A patch that is being imported holds its base as this plus the id of the source cell.
     pub(crate) const STAGED: u64 = Self::PIN | 1 << 62;
 
     pub(crate) fn file(at: (InodeId, ChunkIndex)) -> Self {
@@ -42,6 +43,7 @@ impl Holder {
         tree::of_extent(&tree::numbered(&tree::numbered(tree::REFERENCES, chunk.raw()), self.table), self.at)
     }
 
+    /// Parses the key of a reference: a prefix (2 bytes), the chunk (8), the table (8) and the position.
     pub(crate) fn in_key(key: &[u8]) -> Self {
         Self { table: key::number_at(key, 10), at: tree::extent(key) }
     }

@@ -1,7 +1,10 @@
 //! Snapshots of a cell, and the cells that subscribe to its changes (docs/design/mirrors.md).
 //!
-//! Each snapshot has a table of before-images: the rows as they were before their first change after its cut. The
-//! [`Record`]s of a round are read from these tables and the live rows.
+//! A subscriber receives the changes in *rounds*. A round sends the difference between the subscriber's *base*, the
+//! snapshot that it already has, and a new snapshot. A *full* round has no base, and lists every object.
+//!
+//! Each snapshot has a table of before-images: the rows as they were before their first change after its *cut*, the
+//! moment at which it was taken. The [`Record`]s of a round are read from these tables and the live rows.
 
 mod record;
 
@@ -78,10 +81,11 @@ pub struct Subscriber {
     pub base: Option<SnapshotId>,
     /// The snapshot that is being shipped.
     pub open: Option<SnapshotId>,
-    /// The last acknowledged snapshot and the stamp of its cut. Unlike `base`, it outlives the key limit.
+    /// The last snapshot that the subscriber has acknowledged, and the stamp of its cut. Unlike `base`, it stays when
+    /// the subscriber exceeds the key limit.
     pub acknowledged: Option<(SnapshotId, TimeNs)>,
-    /// The backlog at the last acknowledgement. It does not count against the key limit, or a long round would always
-    /// be followed by a full one.
+    /// The backlog (the number of changed objects and names) at the last acknowledgement. It does not count against the
+    /// key limit, or a long round would always be followed by a full one.
     pub(crate) allowance: u64,
 }
 

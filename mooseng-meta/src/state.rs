@@ -112,8 +112,9 @@ impl MetaState {
         response
     }
 
-    /// Whether a command adds rows, and a program still waits for its result. Contents and delegated operations have been
-    /// accepted by a mount, and so has what it saves in `lost+found`. Mounts refuse further contents themselves.
+    /// Whether a command adds rows, and may be refused because a program still waits for its result. That excludes what
+    /// a mount has already accepted from a program: file contents, delegated operations, and what it saves in
+    /// `lost+found`. Mounts refuse further contents themselves.
     #[doc(hidden)]
     #[must_use]
     pub fn is_refusable_growth(&self, command: &Command) -> bool {
@@ -270,7 +271,8 @@ impl MetaState {
         if self.tables.lapsed.contains_key(&id.session) {
             return Reply::Refused(FsError::SessionExpired);
         }
-        // The leader does not propose what is beyond the bound; it waits for the client to acknowledge more.
+        // A session may have only `UNACKED_MAX` requests whose replies its client has not acknowledged. The leader
+        // proposes none beyond that; it waits for the client to acknowledge more.
         let is_beyond_window = id.seq.saturating_sub(acked_below.max(window.acked_below)) >= UNACKED_MAX;
         if id.seq < window.acked_below || acked_below > id.seq || is_beyond_window {
             return Reply::Refused(FsError::Invalid);
@@ -282,7 +284,8 @@ impl MetaState {
             return response;
         }
 
-        // A session whose file locks were revoked must not change the files that it believes it has locked.
+        // A session whose file locks were revoked must not change files as if it still had them locked. It may only
+        // acknowledge the revocation, close or restart.
         let passes_fence = matches!(
             entry.command,
             Command::Lock(LockCommand::Acknowledge { .. })
@@ -295,7 +298,7 @@ impl MetaState {
         } else {
             self.run(entry)
         };
-        // The client retries with the same number, so this reply must not be stored.
+        // After `LeaseHeld`, the client retries with the same number, so this reply must not be stored.
         if response == Reply::Refused(FsError::LeaseHeld) {
             return response;
         }

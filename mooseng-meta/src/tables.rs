@@ -91,7 +91,7 @@ pub(crate) struct Tables {
     pub(crate) format_version: FormatVersion,
     /// Changes since they were last [taken](crate::MetaState::take_touched).
     pub(crate) touched: ChangeSet,
-    /// The changes of the running command, in a shared cell.
+    /// The changes of the running command, if the cell is a member of a shared directory.
     pub(crate) journal: Journal,
     /// The recent changes to names and permissions.
     pub(crate) history: Ring,
@@ -206,7 +206,8 @@ impl Tables {
         }
     }
 
-    /// Drops the back-reference of an entry, if it has one (see `op::places`).
+    /// Drops the back-reference of an entry, if it has one: the row that leads from the object to this directory (see
+    /// `op::places`). Its key has either the entry's name or the empty name.
     fn drop_back_reference(&mut self, directory: InodeId, name: &FileName) {
         if self.confined.has_places
             && let Some(old) =
@@ -247,6 +248,8 @@ impl Tables {
         }
     }
 
+    /// Stores a chunk's row. A shared chunk is immutable, so a change to a file's view of it goes to that file's
+    /// reference instead.
     pub(crate) fn put_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {
         if row.inode != NO_FILE && self.shared_chunks().is_shared_chunk(chunk) {
             self.cuts_mut().mark_chunk_changed(chunk, row);
@@ -269,8 +272,8 @@ impl Tables {
         self.rows.put(&key::chunk(chunk), row.encode(self.format_version).into());
     }
 
-    /// Updates the server-to-chunk index. Must be called before every change or deletion of a chunk row. Unmoved copies
-    /// and shards are not added even if missing; [`crate::op::index`] adds those.
+    /// Updates the server-to-chunk index. Must be called before every change or deletion of a chunk row. A copy or
+    /// shard that stays on its server is not added, even if the index lacks it; [`crate::op::index`] adds those.
     fn update_replica_index(&mut self, chunk: ChunkId, new: Option<&Layout>) {
         if self.format_version < FormatVersion::IDENTITY {
             return;
@@ -300,6 +303,7 @@ impl Tables {
     /// Returns the id from which chunks that predate the server-to-chunk index are missing from it, or `None` if it is
     /// complete.
     pub(crate) fn indexed_to(&self) -> Option<ChunkId> {
+        // Without the row, indexing has not begun.
         self.row(&key::INDEXED).map_or(Some(ChunkId::from_raw(0)), |Indexed(next)| next)
     }
 
@@ -336,6 +340,7 @@ impl Tables {
         if let Some(old) = row.lease {
             self.rows.delete(&key::lease(old, chunk));
             if self.lapsed.contains_key(&old) {
+                // Snapshots get a copy, the stand-in, only while a lapsed session holds the lease.
                 self.shared_chunks_mut().drop_stand_in(row.position());
             }
         }
@@ -355,6 +360,7 @@ impl Tables {
 
     /// Returns the patch over an erasure-coded chunk, if any.
     pub(crate) fn patch_over(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
+        // Full copies have no code, and give `None`.
         row.layout.code()?;
         self.chunk_at(row.inode, row.index).filter(|(placed, _)| *placed != chunk)
     }
@@ -365,7 +371,8 @@ impl Tables {
         self.session_table_mut().drop_tail(chunk, &row);
         self.shared_chunks_mut().preserve_extent(row.position());
         self.rows.delete(&key::file_chunk(row.inode, row.index));
-        if self.cuts_mut().detach_if_pinned(chunk, &row) {
+        let is_kept_for_pins = self.cuts_mut().detach_if_pinned(chunk, &row);
+        if is_kept_for_pins {
             return;
         }
         if let Some(below) = &row.below {
@@ -379,9 +386,12 @@ impl Tables {
         self.place_chunk(below, row.inode, row.index);
         self.touched.chunks.push(below);
         self.kill_row(patch, row);
+        // If the underlying chunk is shared, the file may be its only remaining holder.
         self.shared_chunks_mut().thaw(below);
     }
 
+    /// Deletes a chunk's row, and records the chunk as dead so that its servers delete the data. For a file's view of a
+    /// shared chunk, it releases only that file's reference.
     pub(crate) fn kill_row(&mut self, chunk: ChunkId, mut row: ChunkRow) {
         self.session_table_mut().drop_tail(chunk, &row);
         if row.inode != NO_FILE && self.shared_chunks().is_shared_chunk(chunk) {

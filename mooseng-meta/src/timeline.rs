@@ -2,6 +2,9 @@
 //!
 //! A restore looks like a restart, so every start of a whole group begins a timeline with a random id. Chunkservers
 //! keep a [`Mark`] of the latest state that they have seen. A mark outside the state's history proves a *rollback*.
+//!
+//! The changes that a rollback has forgotten are the *lost history*. It may have issued ids and chunk versions, so a
+//! new timeline skips ahead.
 
 use mooseng_types::id::ID_COUNT_MAX;
 use mooseng_types::{ChunkVersion, Export};
@@ -35,7 +38,8 @@ pub struct Timeline {
     /// The chunk counts from this one to `first_chunk` were skipped.
     pub(crate) skipped_chunk: u64,
     pub(crate) first_chunk: u64,
-    /// Rises with each rollback above that of the marks which proved it, so that they prove no second one.
+    /// Each rollback raises this above the generation of the marks that proved it, so that those marks prove no second
+    /// one.
     pub(crate) generation: u64,
     /// The number of the timeline that the last rollback began.
     pub(crate) last_rollback: u64,
@@ -85,7 +89,7 @@ impl Mark {
 pub enum Start {
     /// Most chunkservers have seen no later state.
     Witnessed,
-    /// Too few chunkservers have connected to tell.
+    /// Too few chunkservers have connected to rule out a later state.
     Unwitnessed,
     /// Chunkservers have seen a later state, with these counters.
     Rollback(Mark),
@@ -116,8 +120,9 @@ impl PolicyRows {
     pub const BYTES_MAX: usize = 250 << 10;
 }
 
-/// The last [`UNMERGED_COUNT`] versions of each such period show that a chunk was shared underneath a patch. The period
-/// is less than the versions that a rollback skips.
+/// Chunk versions are divided into periods of this length. The last [`UNMERGED_COUNT`] versions of each are reserved:
+/// they show that a chunk was shared underneath a patch, so its replicas lack the bytes of that patch. The period is
+/// less than the versions that a rollback skips.
 const VERSION_PERIOD: u32 = 1 << 22;
 const UNMERGED_COUNT: u32 = 1 << 12;
 
@@ -128,12 +133,13 @@ pub fn is_unmerged(version: ChunkVersion) -> bool {
     version.raw() % VERSION_PERIOD >= VERSION_PERIOD - UNMERGED_COUNT
 }
 
-/// Returns the first such version from this one on.
+/// Returns the first reserved version from this one on.
 pub(crate) fn next_unmerged(version: ChunkVersion) -> ChunkVersion {
     version.max(ChunkVersion::from_raw((version.raw() | (VERSION_PERIOD - 1)) - (UNMERGED_COUNT - 1)))
 }
 
-/// Moves a random floor of versions into the first half of a period, far from those versions.
+/// Moves a random floor of versions into the first half of a period, far from the reserved versions. A floor in the
+/// second half has the tested bit set, and rises by half a period.
 pub(crate) fn clear_of_unmerged(floor: u64) -> u64 {
     floor + (floor & u64::from(VERSION_PERIOD / 2))
 }

@@ -21,6 +21,7 @@ impl Namespace<'_> {
     /// Returns up to `limit` deleted objects that expire by this steady time, earliest first.
     #[must_use]
     pub fn trash_ending_by(self, time: TimeNs, limit: usize) -> Vec<InodeId> {
+        // Table `e` is keyed by expiry time and inode.
         let mut ending = Vec::new();
         self.tables.rows.scan(b"e", &[], &mut |key, _| {
             let is_due = key < &key::trash_end(time, InodeId::from_raw(u64::MAX))[..];

@@ -43,7 +43,8 @@ pub enum Existing {
 pub struct Style {
     /// Each name gets a file of its own.
     pub splits_links: bool,
-    /// Copies get a [mark](mooseng_types::snapshot::mark).
+    /// Copies get a [mark](mooseng_types::snapshot::mark), an extended attribute by which a removal recognises a copy
+    /// that has not changed since.
     pub marks: bool,
     /// With a umask, copies have the attributes that `cp` gives them.
     pub umask: Option<u16>,
@@ -78,7 +79,8 @@ pub enum Task {
     Restore {
         /// The directory in a snapshot.
         source: InodeId,
-        /// A snapshot that was just taken. Objects that it lacks stay.
+        /// A snapshot of the live directory that was just taken. The restore leaves the objects that this snapshot
+        /// lacks.
         safety: u64,
     },
     /// Removes an entry, with all below it.
@@ -139,7 +141,7 @@ pub(crate) enum Phase {
     Remove,
     /// Removes an incomplete copy.
     Discard,
-    /// Deletes the notes.
+    /// Deletes the `ObjectState` rows that the earlier phases have noted.
     Forget,
     Ended,
 }
@@ -247,7 +249,7 @@ impl Job {
         (self.phase == Phase::Ended).then_some(self.outcome)
     }
 
-    /// Whether it runs, and has been neither stopped nor cancelled.
+    /// Whether it runs, and has neither failed nor been cancelled. Its outcome is `Done` until one of those happens.
     #[must_use]
     pub fn is_working(&self) -> bool {
         self.phase != Phase::Ended && self.outcome == Outcome::Done

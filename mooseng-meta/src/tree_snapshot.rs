@@ -48,7 +48,7 @@ pub struct NewSnapshot {
     pub name: FileName,
     /// Why it is taken.
     pub origin: Origin,
-    /// Tells a repeated request from another one with the same name.
+    /// Distinguishes a repeated request from another one with the same name.
     pub token: u64,
 }
 
@@ -61,7 +61,9 @@ pub struct TreeSnapshot {
     pub created: TimeNs,
     /// The steady time of its last renewal.
     pub renewed: TimeNs,
-    /// The pages of inode numbers that had objects, ascending. They map to consecutive pages from `first_page` on.
+    /// The pages of inode numbers that had objects, ascending. A *page* is the numbers that differ only in their lowest
+    /// `PAGE_BITS` bits. The snapshot's own inode numbers use consecutive pages from `first_page` on, one for each of
+    /// these.
     pub(crate) pages: Vec<u64>,
     pub(crate) first_page: u64,
 }
@@ -80,7 +82,8 @@ impl TreeSnapshot {
     }
 }
 
-/// The snapshots that may contain an object: for each root, those up to a number. It errs only toward more.
+/// The snapshots that may contain an object: for each root directory, its snapshots up to a number. It may include too
+/// many, but never too few.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Cover(pub(crate) BTreeMap<InodeId, u64>);
 
@@ -103,13 +106,14 @@ impl Cover {
 /// A row as it was at a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TreeImage {
-    /// The snapshots that may inherit it.
+    /// The snapshots that may take over the image when the one that has it is removed.
     pub(crate) cover: Cover,
     /// `None` if the row did not exist.
     pub(crate) value: Option<Bytes>,
 }
 
-/// The tables that have an image of a row, ascending, and whether the row existed.
+/// The tables that have an image of a row, ascending, each with whether the row existed. A *table* holds the images of
+/// one snapshot, and has its number.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Head(pub(crate) Vec<(u64, bool)>);
 

@@ -1,4 +1,7 @@
 //! The totals of directories, users and groups (docs/design/usage.md).
+//!
+//! A *charge* is what one object adds to them. A *carry* is a change that has yet to reach the directories far above
+//! the object.
 
 use std::collections::BTreeMap;
 

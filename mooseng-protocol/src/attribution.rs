@@ -21,9 +21,10 @@ pub struct Attributed<R> {
 impl<R> Attributed<R> {
     /// Attributes a request to one user, or each change of a batch to its own.
     pub fn new(request: R, users: &[Option<u32>]) -> Self {
+        // The list is empty if no user is known, and has one element if all changes have the same user.
         let needed = match users {
             _ if users.iter().all(Option::is_none) => &[],
-            [first, rest @ ..] if rest.iter().all(|byte| byte == first) => &users[..1],
+            [first, rest @ ..] if rest.iter().all(|user| user == first) => &users[..1],
             _ => users,
         };
         let users = needed.iter().map(|user| user.map_or(UNKNOWN, i64::from)).collect();

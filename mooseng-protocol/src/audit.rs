@@ -75,6 +75,7 @@ pub fn actor(from: &Principal) -> String {
 /// The actions that a node has executed and the event log lacks. One batch at a time is sent until it is recorded.
 #[derive(Debug, Default)]
 pub struct ActionQueue {
+    /// The batch that is being sent, which the event log has yet to record.
     sent: Option<pb::AdminActions>,
     waiting: VecDeque<pb::AdminAction>,
     /// The first action that did not fit, and how many did not.
@@ -87,7 +88,8 @@ impl ActionQueue {
         if self.waiting.len() < QUEUE_MAX {
             self.waiting.push_back(action);
         } else {
-            self.overflow.get_or_insert((action, 0)).1 += 1;
+            let (_, count) = self.overflow.get_or_insert((action, 0));
+            *count += 1;
         }
     }
 

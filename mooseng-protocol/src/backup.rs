@@ -135,10 +135,12 @@ pub fn read_record<M: Message + Default>(
 pub fn read_header(input: &mut impl Read, key: Option<&BackupKey>) -> Result<pb::BackupHeader, ArchiveError> {
     let mut magic = Vec::new();
     input.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+    // A file that ends within the magic passes, and `read_record` then reports it as truncated.
     if !MAGIC.starts_with(&magic) {
         return Err(ArchiveError::NoArchive);
     }
     let header: pb::BackupHeader = read_record(input, key)?;
+    // The cells are ascending, and begin with the root cell.
     let has_cells = header.cells.first() == Some(&0) && header.cells.is_sorted_by(|a, b| a < b);
     if is_id(&header.id) && header.cluster_id.len() == 16 && has_cells {
         Ok(header)

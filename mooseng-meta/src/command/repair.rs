@@ -68,7 +68,7 @@ pub enum RepairCommand {
         /// The objects.
         inodes: Vec<InodeId>,
     },
-    /// Drops the records of dead chunks whose copies are all deleted.
+    /// Drops the records of dead chunks, which nothing refers to any more, once all their copies are deleted.
     ForgetDead {
         /// The chunks.
         chunks: Vec<ChunkId>,
@@ -135,6 +135,8 @@ impl RepairCommand {
             Self::RecoverTail { inode, opened, length } => {
                 tail::recover(tables, stamp, *inode, *opened, *length)
             }
+            // While a chunk is an open tail, only its copies record the length of its file. Repair waits until the tail
+            // is closed.
             Self::AddReplica { chunk, .. }
             | Self::RemoveReplica { chunk, .. }
             | Self::BeginSettle { chunk, .. }

@@ -1,4 +1,8 @@
 //! Commands that move a cell through a promotion.
+//!
+//! A promotion makes a mirror the *primary*, the one cell of its junction that accepts writes. A *role* names the
+//! primary and the generation of its promotion. Of two roles, the greater one is in force. An *attempt* numbers one
+//! request of the primary that its mounts flush (docs/design/mirrors.md).
 
 use mooseng_types::{CellId, FsError, TimeNs};
 
@@ -12,7 +16,7 @@ use crate::tables::Tables;
 /// A step in a cell's own log. A step that does not fit the cell's stage is refused with `ESTALE`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RoleCommand {
-    /// Adopts a greater role that the map or another cell has.
+    /// Adopts a greater role that the cell map or another cell has.
     Follow(Role),
     /// Makes this mirror the primary of a later generation, without the consent of the present one.
     Force {
@@ -24,7 +28,8 @@ pub enum RoleCommand {
         /// The mirror to promote.
         successor: CellId,
     },
-    /// Makes the primary read-only once its mounts have flushed for this attempt, or a deposed one has stopped waiting.
+    /// Makes the primary read-only once its mounts have flushed for this attempt. For a deposed primary, it is enough
+    /// that it has stopped waiting for them.
     Freeze(u64),
     /// Gives up this attempt at a planned promotion. The primary accepts writes again.
     Abort(u64),
@@ -37,7 +42,8 @@ pub enum RoleCommand {
         /// The other cells of the junction.
         subscribers: Vec<CellId>,
     },
-    /// Moves a bounded number of changed files to `lost+found`.
+    /// Moves a bounded number of the files that a deposed primary has changed to `lost+found`. This walk is the
+    /// *failback*.
     Preserve,
     /// Ends a failback that has visited every name.
     EndFailback,

@@ -75,6 +75,7 @@ impl SecurityCommand {
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::AddAuthority { authority, .. } => authority.bytes(),
+            // The fields of a certificate other than its name count as 80 bytes.
             Self::RecordNodes(nodes) => nodes.iter().map(|node| 80 + node.name.len()).sum(),
             _ => 0,
         }

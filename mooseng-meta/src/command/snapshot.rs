@@ -1,4 +1,8 @@
 //! Commands on a cell's snapshots and subscribers.
+//!
+//! A *subscriber* is another cell that receives this cell's changes in *rounds*. A round sends the difference between
+//! the subscriber's *base*, the snapshot that it already has, and a new snapshot. A *full* round has no base, and lists
+//! every object (docs/design/mirrors.md).
 
 use mooseng_types::{CellId, ChunkId, FormatVersion, FsError, TimeNs};
 
@@ -13,15 +17,16 @@ use crate::tables::Tables;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotCommand {
     /// Takes one snapshot and opens a round on it for each subscriber, adding unknown ones. It is refused with
-    /// `LeaseHeld` while a committed chunk has an active write lease, `Exists` if one of them has an open round, and `NoSpace`
-    /// if there are too many subscribers or unmerged snapshots.
+    /// `LeaseHeld` while a committed chunk has an active write lease, `Exists` if one of the subscribers has an open
+    /// round, and `NoSpace` if there are too many subscribers or unmerged snapshots.
     Cut {
         /// Each subscriber with the snapshot that it has. Unless that is its recorded base, it gets a full round.
         subscribers: Vec<(CellId, Option<SnapshotId>)>,
         /// The new [key limit](crate::snapshot::Snapshots::key_limit).
         key_limit: u64,
     },
-    /// Makes the subscriber's open snapshot its base. `NotFound` if the snapshot is neither.
+    /// Makes the subscriber's open snapshot its base. It is refused with `NotFound` if `snapshot` is neither the open
+    /// one nor already the base.
     Acknowledge {
         /// The subscriber.
         subscriber: CellId,
@@ -54,7 +59,8 @@ pub enum SnapshotCommand {
     },
     /// Merges or deletes a bounded number of the before-images of released snapshots.
     Merge,
-    /// Like `Cut`, but suspends some leases as if their holders had lapsed.
+    /// Like `Cut`, but some leases do not prevent it. They are *suspended*, like those of lapsed sessions: the holder
+    /// keeps its lease, and the round takes the chunk as a crash would leave it.
     CutDespite {
         /// As in `Cut`.
         subscribers: Vec<(CellId, Option<SnapshotId>)>,

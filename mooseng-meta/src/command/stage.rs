@@ -1,4 +1,7 @@
 //! Commands that allocate, commit, use and drop staged chunks.
+//!
+//! A *staged chunk* receives the data that a round from another cell brings for one *position*, a chunk index of a
+//! file. It belongs to no file until the round is installed.
 
 use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion, FsError, ServerId};
 
@@ -77,6 +80,7 @@ impl StageCommand {
                     stage::commit(tables, self.source, *at, *chunk, servers)
                 }
                 StageStep::Drop(at, chunk) => stage::drop_chunk(tables, self.source, *at, *chunk),
+                // The steps below this arm are skipped at an earlier format version.
                 _ if tables.format_version < FormatVersion::RESILIENCE => {}
                 StageStep::Replace(at) => stage::replace(tables, self.source, *at),
                 StageStep::Omit(at, cause) => install::omit(tables, self.source, *at, *cause),

@@ -1,4 +1,7 @@
 //! The commands that must wait until a file's open tail is closed, even if they come from its writer.
+//!
+//! While a file has an *open tail*, only the copies of its last chunk record its length, so the length in its inode may
+//! be too short (docs/design/synced-appends.md).
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use mooseng_types::InodeId;
@@ -8,7 +11,8 @@ use super::{AttrCommand, ClassCommand, Command, ContentCommand, NameCommand, Tra
 use crate::tables::Tables;
 
 impl Command {
-    /// Returns a file with an open tail on whose length the command depends. Wrapped changes are checked when they run.
+    /// Returns a file with an open tail on whose length the command depends. A command that wraps other changes, such
+    /// as a batch, returns `None`: each of those changes is checked when it runs.
     pub(crate) fn awaited_tail(&self, tables: &Tables) -> Option<InodeId> {
         let is_open = |inode: &InodeId| tables.tails.contains_key(inode);
         let file = match self {
@@ -16,7 +20,8 @@ impl Command {
             Self::Content(command) => match command {
                 ContentCommand::GrantWrite { inode, index, .. }
                 | ContentCommand::GrantParts { inode, index, .. } => {
-                    (tables.chunk(tables.tails.get(inode)?.chunk)?.index == *index).then_some(*inode)
+                    let tail_chunk = tables.chunk(tables.tails.get(inode)?.chunk)?;
+                    (tail_chunk.index == *index).then_some(*inode)
                 }
                 ContentCommand::JoinChain { inode, chunk, .. } => {
                     (tables.tails.get(inode)?.chunk == *chunk).then_some(*inode)

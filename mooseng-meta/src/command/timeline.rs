@@ -1,4 +1,8 @@
 //! Commands on a cell's [timelines](crate::timeline).
+//!
+//! A *timeline* is the history of a cell between two starts of its whole group. A restore from a backup is a
+//! *rollback*, and the changes that it forgets are the *lost history*. The chunkservers still have their effects
+//! (docs/design/restore.md).
 
 use mooseng_types::{ChunkId, FsError, SessionId};
 
@@ -27,9 +31,9 @@ pub enum TimelineCommand {
     },
     /// Accepts a rollback or a forced recovery, so that deletion resumes.
     Confirm,
-    /// Points a chunk's row at what a lost history has made of it.
+    /// Points a chunk's row at the copies or shards that a lost history has written.
     Adopt(ChunkId, Adoption),
-    /// Takes back the security policy of a lost history.
+    /// Reinstates the security policy that a lost history had.
     ReinstatePolicy(Box<PolicyRows>),
 }
 

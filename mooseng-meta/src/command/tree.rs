@@ -1,4 +1,9 @@
 //! Commands on the snapshots of trees, on the jobs that read them, and on the private copies that writers need afterwards.
+//!
+//! A write to a chunk that a snapshot shares goes to a *patch*, a chunk that holds only the new bytes. A patch's
+//! *successor* is the chunk id that is reserved for the result of merging it. A *stand-in* is the copy that snapshots
+//! get of a chunk that a lapsed session has leased. A *restored* chunk is one whose row came from a metadata backup
+//! (docs/design/snapshots.md, docs/design/restore.md).
 
 use mooseng_types::{ChunkId, FormatVersion, FsError, InodeId, ServerId, TimeNs};
 
@@ -28,23 +33,26 @@ pub enum TreeCommand {
     Schedule(InodeId, Option<Schedule>),
     /// Allocates the chunk into which these servers copy a patch.
     BeginCopy(ExtentId, Vec<ServerId>),
-    /// Gives that chunk to the file if it is complete, and otherwise discards it.
+    /// Gives the chunk of `BeginCopy` to the file if the flag says that it is complete, and otherwise discards it.
     EndCopy(ExtentId, ChunkId, bool),
     /// Like `BeginCopy` for an idle patch, which these servers merge into its successor.
     BeginMerge(ExtentId, Vec<ServerId>),
     /// Replaces a restored patch by its successor, of which these servers have replicas.
     FollowMerge(ChunkId, Vec<ServerId>),
-    /// Shares the restored chunk underneath a patch, so that no adoption of it replaces the patch.
+    /// Makes this restored chunk, which lies underneath a patch, a shared one. The file then keeps the patch even if
+    /// the leader adopts later replicas of the chunk.
     KeepPatch(ChunkId),
     /// Allocates the stand-in into which these servers copy a chunk that a lapsed session has leased.
     BeginStandIn(ExtentId, Vec<ServerId>),
-    /// Makes that chunk available to snapshots if it is complete, and otherwise discards it.
+    /// Makes the chunk of `BeginStandIn` available to snapshots if the flag says that it is complete, and otherwise
+    /// discards it.
     EndStandIn(ExtentId, ChunkId, bool),
-    /// Starts a job, unless one has its token.
+    /// Starts a job, unless a job with the same token exists.
     StartJob(NewJob),
     /// Takes a step of the job with this token. The reply counts the chunks that it has shared.
     AdvanceJob(u64),
-    /// Has a job clean up and fail with this error, or else end as cancelled.
+    /// Stops the job with this token. After cleaning up, the job fails with this error, or with `None` ends as
+    /// cancelled.
     StopJob(u64, Option<FsError>),
 }
 
@@ -64,7 +72,7 @@ impl TreeCommand {
     }
 
     pub(super) fn lease_changes(&self) -> LeaseChanges {
-        if let Self::EndCopy(at, ..) = self { LeaseChanges::Of(at.0) } else { LeaseChanges::None }
+        if let Self::EndCopy((inode, _), ..) = self { LeaseChanges::Of(*inode) } else { LeaseChanges::None }
     }
 
     pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {

@@ -1,4 +1,9 @@
 //! The keys and values of table `E`.
+//!
+//! - `Es`: the confinement of a session.
+//! - `El`: a *back-reference*, which names a directory that holds a link to an object.
+//! - `Eo`: the sessions that may have a deleted object open.
+//! - `Ep`: the export that owns a reservation of inode numbers.
 
 use bytes::Bytes;
 use mooseng_types::{ExportId, InodeId, SessionId, Squash};
@@ -27,7 +32,8 @@ pub(crate) fn links(inode: InodeId) -> Vec<u8> {
     keyed(LINKS, inode.raw())
 }
 
-/// The empty name stands for the one name of the object in this directory that has no row of its own.
+/// Returns the key of a back-reference. The empty name stands for the one name of the object in this directory that has
+/// no row of its own.
 pub(crate) fn link(inode: InodeId, directory: InodeId, name: &[u8]) -> Vec<u8> {
     [&links(inode)[..], &directory.raw().to_be_bytes(), name].concat()
 }

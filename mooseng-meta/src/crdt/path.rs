@@ -1,4 +1,4 @@
-//! The keys of the map, and the names of conflict files.
+//! The keys of a shared directory's map from paths to their versions, and the names of conflict files.
 
 use mooseng_types::{CellId, FileName, NAME_MAX};
 use ring::digest::{Context, SHA256};
@@ -38,7 +38,7 @@ pub struct PathKey {
 }
 
 impl PathKey {
-    /// Returns the `parent` of the paths in this one.
+    /// Returns the hash of this path, which the paths directly below it have as their `parent`.
     #[must_use]
     pub fn path_hash(&self) -> PathHash {
         self.parent.child(&self.name)
@@ -53,6 +53,7 @@ pub fn conflict_name(name: &FileName, tag: Dot) -> FileName {
     let bytes = name.as_bytes();
     let suffix = suffix(tag);
     let room = bytes.len().min(NAME_MAX - suffix.len());
+    // A byte of the form `10xxxxxx` continues a UTF-8 character, which has at most three of them.
     let is_boundary = |&at: &usize| bytes.get(at).is_none_or(|byte| byte & 0xc0 != 0x80);
     let end = (room.saturating_sub(3).max(1)..=room).rev().find(is_boundary).unwrap_or(room);
     // The result has at most NAME_MAX bytes, none of which is a slash or NUL.
@@ -68,6 +69,7 @@ pub fn parse_conflict_name(name: &[u8]) -> Option<(&[u8], Dot)> {
     let (epoch, counter) = tag.split_once('n')?;
     let actor = Actor { cell: CellId::from_raw(cell.parse().ok()?), epoch: epoch.parse().ok()? };
     let dot = Dot { actor, counter: counter.parse().ok()? };
+    // The comparison rejects other spellings of the same numbers, such as those with leading zeros.
     (!stem.is_empty() && suffix(dot).as_bytes() == rest).then_some((stem, dot))
 }
 

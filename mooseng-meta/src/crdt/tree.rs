@@ -1,4 +1,7 @@
 //! The names that an entry gives to its versions.
+//!
+//! An entry holds the concurrent versions of one path in a shared directory, by descending rank. The first gets the
+//! path's own name, unless the path is a directory. The others get conflict names.
 
 use mooseng_types::FileName;
 
@@ -25,7 +28,7 @@ pub struct VisibleVersion<'a> {
 }
 
 impl Entry {
-    /// Returns the names of the path `name`. `has_children` tells whether any path below it has a version.
+    /// Returns the names of the path `name`. `has_children` is whether any path below it has a version.
     #[must_use]
     pub fn visible(&self, name: &FileName, has_children: bool) -> Visible<'_> {
         let is_directory = has_children || self.has_directory();

@@ -33,7 +33,7 @@ impl Author {
 pub struct Users(pub(crate) Vec<Option<u32>>);
 
 impl Users {
-    /// Returns the users, or none if there are more than a batch has changes.
+    /// Returns the users. A list that is longer than the largest batch is replaced by an empty one.
     #[must_use]
     pub fn new(users: Vec<Option<u32>>) -> Self {
         if users.len() > USERS_MAX { Self::default() } else { Self(users) }

@@ -1,4 +1,7 @@
 //! The changes of the running entry, before they enter the history.
+//!
+//! Changes are noted for each directory entry, so a rename arrives as two *halves*: an object loses one name and gets
+//! another. They are joined into one change here.
 
 use super::{Action, Author, ObjectChange, Users};
 
@@ -13,9 +16,9 @@ pub(crate) struct PendingHistory {
     pub(crate) position: usize,
     /// The author of the last change. It saves reading the session's row again.
     pub(crate) author: Option<Author>,
-    /// What a new name means for the running command, unless it is a creation.
+    /// The action to record when the running command adds a name, such as `Link`. `None` stands for `Create`.
     pub(crate) naming: Option<Action>,
-    /// The changes of the running command, whose halves of renames may yet meet.
+    /// The changes of the running command. A later change may still be joined with one of them into a rename.
     pub(crate) pending: Vec<ObjectChange>,
     /// The number of changes that the entry has added to the history.
     pub(crate) added: u32,
@@ -24,6 +27,8 @@ pub(crate) struct PendingHistory {
 impl PendingHistory {
     /// Adds one half of a change of names, and joins it with the other half of a rename.
     pub(crate) fn add(&mut self, mut change: ObjectChange) {
+        // One half has only `from` and the other only `to`. An object that loses a name and gets the same name back has
+        // not been renamed.
         let is_other_half = |other: &ObjectChange| {
             let is_opposite =
                 (other.from.is_some(), other.to.is_some()) == (change.to.is_some(), change.from.is_some());

@@ -1,4 +1,6 @@
-//! The keys of table `I`. Staged rows are keyed by source cell and by inode count.
+//! The keys of table `I`, which holds the *rounds* in which other cells send their changes (docs/design/mirrors.md). A
+//! round's records are *staged*, stored where clients cannot see them, until it is installed. Staged rows are keyed by
+//! source cell and by inode count, the inode number without its cell.
 //!
 //! ```text
 //! Is source                     installed cut and round in progress
@@ -124,12 +126,12 @@ pub(crate) fn queue(source: CellId) -> Vec<u8> {
     staged_row(source, b'q', &[])
 }
 
-/// Paths with a new version sort first.
+/// Returns a path's key in the order of merging. Additions, the paths with a new version, sort first.
 pub(crate) fn queued(source: CellId, is_addition: bool, key: &PathKey) -> Vec<u8> {
     shared::path(&staged_row(source, b'q', &[u8::from(!is_addition)]), key)
 }
 
-/// Parses a key created by [`queued`].
+/// Parses a key created by [`queued`] into the path and `is_addition`.
 pub(crate) fn parse_queued(key: &[u8]) -> Option<(PathKey, bool)> {
     let rest = key.get(STAGED.len() + size_of::<u16>()..)?;
     Some((shared::parse_path(rest)?, rest.starts_with(b"q\0")))

@@ -1,4 +1,5 @@
-//! The keys of content tags and pins.
+//! The keys of content tags and pins. A *content tag* identifies the bytes of a chunk across cells. A *pin* is a
+//! snapshot's claim on bytes that another cell has yet to fetch (docs/design/mirrors.md).
 //!
 //! ```text
 //! Tc chunk                   content tag that is not derived from the chunk      Tr   number of forced recoveries
@@ -62,6 +63,7 @@ pub(crate) fn number(key: &[u8]) -> u64 {
 
 /// Returns the extent at the end of the key of a pin or a pending clone.
 pub(crate) fn extent(key: &[u8]) -> (InodeId, ChunkIndex) {
+    // An extent is an inode of 8 bytes and an index of 4.
     let at = key.len().saturating_sub(12);
     (InodeId::from_raw(number_at(key, at)), ChunkIndex::from_raw(short_number_at(key, at + 8)))
 }

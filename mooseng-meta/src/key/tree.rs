@@ -1,4 +1,5 @@
-//! The keys of table `V`.
+//! The keys of table `V`, for the snapshots that users take of trees (docs/design/snapshots.md). Each snapshot has a
+//! *table* of *before-images*, the old values of the rows that changed after it. A table has its snapshot's number.
 //!
 //! ```text
 //! Vs number        snapshot              Vd number      removed snapshot whose table is left     Vc   counters
@@ -47,11 +48,13 @@ pub(crate) fn head(key: &[u8]) -> Vec<u8> {
     [HEADS, key].concat()
 }
 
-/// Returns the object of a row that snapshots keep, and the offset of its number.
+/// Returns the object that a row belongs to, and the offset of its inode number in the key. Returns `None` for a row
+/// that snapshots do not keep.
 pub(crate) fn owner(key: &[u8]) -> Option<(InodeId, usize)> {
     let at = match key {
         [b'i' | b'd' | b'f' | b'n' | b't' | b'x' | b'A' | b'Q', ..] => 1,
         [b'E', b'l', ..] => 2,
+        // The totals of a directory. The 0 is the kind of account.
         [b'U', b't', 0, ..] => 3,
         _ => return None,
     };

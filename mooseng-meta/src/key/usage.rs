@@ -1,9 +1,10 @@
-//! The keys of tables `U` and `Q`.
+//! The keys of tables `U` (usage) and `Q` (quotas). An *account* is a directory, a user or a group
+//! (docs/design/usage.md).
 
 use mooseng_types::quota::Account;
 use mooseng_types::{CellId, InodeId, SessionId};
 
-/// The progress of the backfill.
+/// The progress of the backfill, which adds the objects from before format version 20 to the totals.
 pub(crate) const BACKFILL: &[u8] = b"Ub";
 /// The prefixes of the rows by account: totals, and changes that have yet to reach them.
 pub(crate) const TOTALS: &[u8; 2] = b"Ut";
@@ -40,7 +41,9 @@ pub(crate) fn quotas(holder: InodeId) -> [u8; 9] {
     super::one(QUOTAS[0], holder.raw())
 }
 
-/// A round carries the rest of this key as the name of an extended attribute. No real name begins with a NUL.
+/// Returns the key of an account's quota: the directory that holds it, a NUL, and the account's kind and id. Both are 0
+/// for the directory's own quota. A round to a mirror carries the part from the NUL on as the name of an extended
+/// attribute. No real name begins with a NUL, so the two cannot collide.
 pub(crate) fn quota(cell: CellId, account: Account) -> Vec<u8> {
     let (holder, (kind, id)) = match account {
         Account::Directory(directory) => (directory, (0, 0)),

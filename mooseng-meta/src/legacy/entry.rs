@@ -61,6 +61,7 @@ fn decode(bytes: &[u8]) -> Result<Entry, CodecError> {
         let id = RequestId { session: r.session()?, seq: r.var()? };
         Ok(Request { id, acked_below: r.var()? })
     })?;
+    // Two commands have gained fields since. The other legacy commands have the current encoding.
     let command = match r.u8()? {
         GRANT_WRITE => ContentCommand::GrantWrite {
             session: r.session()?,

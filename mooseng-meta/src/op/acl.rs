@@ -18,7 +18,10 @@ pub(crate) fn kind_of(tables: &Tables, name: &[u8]) -> Option<AclKind> {
 
 /// Returns an object's ACL.
 pub(crate) fn get(tables: &Tables, (inode, row): (InodeId, &InodeRow), kind: AclKind) -> Option<Acl> {
-    let value = row.flags.has(kind.flag()).then(|| tables.rows.get(&key::acl(inode, kind)))??;
+    if !row.flags.has(kind.flag()) {
+        return None;
+    }
+    let value = tables.rows.get(&key::acl(inode, kind))?;
     let acl = Acl::parse(&value).ok()??;
     Some(if kind == AclKind::Access { acl.with_mode(row.mode) } else { acl })
 }
@@ -47,6 +50,7 @@ pub(crate) fn set(
         _ => {}
     }
 
+    // A minimal access ACL says no more than the mode, so it needs no row.
     let stored = acl.filter(|acl| kind == AclKind::Default || !acl.is_minimal());
     match &stored {
         Some(acl) => tables.rows.put(&key::acl(inode, kind), acl.encode().into()),

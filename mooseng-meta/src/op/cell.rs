@@ -1,4 +1,7 @@
 //! Changes to the cell map, with the pins of its directories, and to a cell's own state.
+//!
+//! The *cell map* lists all cells and their *junctions*, the directories of the root cell at which they are attached. A
+//! junction and its ancestors are *pinned*: they cannot be renamed or removed.
 
 use mooseng_types::region::check_name;
 use mooseng_types::{
@@ -19,7 +22,8 @@ use crate::tables::{Cells, CellsMut, Tables};
 /// Versions of the map skipped on forced recovery; more than lost entries can have used.
 const VERSIONS_SKIPPED: u64 = 1 << 32;
 
-/// Adds a junction and its first cell.
+/// Adds a junction and its first cell. `path` leads from the root to the junction, and gives each name with its
+/// directory.
 pub(crate) fn create(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -197,7 +201,8 @@ pub(crate) fn cancel_removal(tables: &mut Tables, id: CellId, attempt: u64) -> R
     Ok(Reply::Done)
 }
 
-/// A junction's primary is the last of its cells to go. A shared directory is never left with new members only.
+/// Refuses with `EBUSY` to remove a junction's primary before its other cells, or to leave a shared directory with only
+/// members that are still being created.
 fn check_removable(tables: &Tables, cell: &Cell) -> Result<(), FsError> {
     let is_primary =
         tables.cell_map.junction_of(cell.id).is_some_and(|junction| junction.primary == Some(cell.id));
@@ -243,8 +248,9 @@ pub(crate) fn remove(
     Ok(Reply::Done)
 }
 
-/// Answers an attempt at removal. A leader with an outdated map may repeat an attempt that was refused and cancelled;
-/// that must not seal the cell.
+/// Answers an attempt at removal, in the cell's own log. An empty cell is *sealed*, and then accepts no new object. A
+/// leader with an outdated map may repeat an attempt that was refused and cancelled. That must not seal the cell, so
+/// each attempt is answered only once.
 pub(crate) fn seal(tables: &mut Tables, cell: CellId, attempt: u64) -> Result<Reply, FsError> {
     if tables.format_version < FormatVersion::CELLS || tables.cell == CellId::ROOT || tables.cell != cell {
         return Err(FsError::NotSupported);
@@ -252,7 +258,7 @@ pub(crate) fn seal(tables: &mut Tables, cell: CellId, attempt: u64) -> Result<Re
     if attempt <= tables.cell_state.answered_attempt {
         return Err(FsError::Stale);
     }
-    // The count includes the trash and unlinked files that are open.
+    // The one inode of an empty cell is its root. The count includes the trash and unlinked files that are open.
     let is_sealed = tables.counters.totals.inodes <= 1 && tables.rows.trees.snapshots.is_empty();
     let state = CellState { is_sealed, answered_attempt: attempt, ..tables.cell_state };
     tables.cells_mut().put_cell_state(state);
@@ -294,7 +300,8 @@ impl CellsMut<'_> {
         self.tables.rows.put(&key::of_cell(key::REMOVED_CELLS, id), Number(id.raw().into()).encode().into());
     }
 
-    /// Restricts a new cell to the inode counts of this slot.
+    /// Restricts a new cell to the inode counts of this *slot*, the range from which it allocates among the cells of
+    /// its junction.
     pub(crate) fn take_slot(&mut self, slot: u8) {
         self.tables.counters.next_inode = self.tables.counters.next_inode.max(u64::from(slot) << SLOT_SHIFT);
         self.put_cell_state(CellState { slot: Some(slot), ..self.tables.cell_state });

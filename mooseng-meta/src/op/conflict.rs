@@ -21,13 +21,17 @@ pub(crate) fn check(tables: &Tables, resolution: &Resolution) -> Result<(PathKey
     let row = tables.path_table().path_row(&key);
     let mut inodes: Vec<InodeId> = Vec::new();
     for &(dot, inode) in resolution.versions() {
-        row.placed(dot).filter(|placed| placed.inode == inode).ok_or(FsError::Stale)?;
+        let is_current = row.placed(dot).is_some_and(|placed| placed.inode == inode);
+        if !is_current {
+            return Err(FsError::Stale);
+        }
         if inodes.contains(&inode) {
             return Err(FsError::Invalid);
         }
         inodes.push(inode);
         tables.need(inode)?.check_movable()?;
     }
+    // Exactly one object must remain for the path's own name: the kept version or a directory.
     match (resolution.keep, row.directory) {
         (Some(_), Some(_)) => return Err(FsError::IsDirectory),
         (None, None) => return Err(FsError::Stale),
@@ -37,7 +41,9 @@ pub(crate) fn check(tables: &Tables, resolution: &Resolution) -> Result<(PathKey
     Ok((key, row))
 }
 
-/// The kept version becomes a new one. Otherwise two regions that keep different versions would each delete the other's.
+/// Unlinks the discarded versions, and makes the kept one a new version, by a rename or an edit. Another region cannot
+/// have discarded that new version. Otherwise two regions that keep different versions would each delete the one that
+/// the other has kept.
 pub(crate) fn resolve(tables: &mut Tables, stamp: TimeNs, resolution: &Resolution) -> Result<Reply, FsError> {
     let (key, row) = check(tables, resolution)?;
     for placed in resolution.discard.iter().filter_map(|(dot, _)| row.placed(*dot)) {

@@ -19,7 +19,8 @@ impl ChunkTableMut<'_> {
 }
 
 impl ChunkTable<'_> {
-    /// Whether a holder refers to a chunk, or its file still has it, also underneath a patch.
+    /// Whether its file still has a chunk, directly or underneath a patch, or a reference to it exists, such as that of
+    /// a snapshot.
     fn is_needed(self, chunk: ChunkId, row: &ChunkRow) -> bool {
         let placed = self.tables.row::<Number>(&key::file_chunk(row.inode, row.index)).map(|row| row.chunk());
         let is_base = |patch| {

@@ -20,10 +20,13 @@ pub(crate) fn record(tables: &mut Tables, stamp: TimeNs, records: &[EventRecord]
         return Err(FsError::Invalid);
     }
     for EventRecord { event, subject } in records {
-        let is_new = subject.as_ref().is_none_or(|subject| set_state(tables, subject));
-        if let Some(event) = event.as_ref()
-            && is_new
-        {
+        if let Some(subject) = subject {
+            let has_changed = set_state(tables, subject);
+            if !has_changed {
+                continue;
+            }
+        }
+        if let Some(event) = event {
             append(tables, stamp, event);
         }
     }

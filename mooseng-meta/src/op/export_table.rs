@@ -50,6 +50,7 @@ impl AccessPolicy<'_> {
             false => Some(self.tables.exports.get(&wanted.id).ok_or(FsError::NotFound)?),
         };
         let (id, generation) = match old {
+            // A repeated request finds the export as it wants it.
             Some(old) if **old == Export { id: old.id, generation: old.generation, ..wanted.clone() } => {
                 return Ok(Export::clone(old));
             }
@@ -63,14 +64,14 @@ impl AccessPolicy<'_> {
             None if self.tables.exports.len() >= EXPORTS_MAX => return Err(FsError::NoSpace),
             None => (ExportId::from_raw(self.next_export().try_into().map_err(|_| FsError::NoSpace)?), 1),
         };
-        let others: usize = self
+        let other_networks: usize = self
             .tables
             .exports
             .values()
             .filter(|export| export.id != id)
             .map(|export| export.networks.len())
             .sum();
-        if others + wanted.networks.len() > EXPORT_NETWORKS_TOTAL_MAX {
+        if other_networks + wanted.networks.len() > EXPORT_NETWORKS_TOTAL_MAX {
             return Err(FsError::NoSpace);
         }
         Ok(Export { id, generation, ..wanted.clone() })

@@ -30,6 +30,7 @@ pub(crate) fn chunks(tables: &mut Tables, from: ChunkId, count: u32) -> Result<R
             tables.index_replica(server, replica);
         }
     }
+    // A short page is the last one, and `None` marks the index as complete.
     let next = match found.last() {
         Some((last, _)) if found.len() == count as usize => last.raw().checked_add(1),
         _ => None,

@@ -23,6 +23,7 @@ pub(crate) fn rows(tables: &mut Tables, from: RootPosition, rows: &[InheritedRow
         return Err(FsError::Stale);
     }
     for InheritedRow { key, value } in rows {
+        // A row without a value is one that the root cell has deleted.
         match value.clone().or_else(|| tables.cells().retained(key)) {
             Some(value) => tables.rows.put(key, value),
             None => tables.rows.delete(key),
@@ -45,6 +46,7 @@ pub(crate) fn bootstrap(
     must_be_heir(tables)?;
     let acls = [(AclKind::Access, &directory.access_acl), (AclKind::Default, &directory.default_acl)];
     let acls = acls.into_iter().filter(|(_, value)| !value.is_empty());
+    // There is no rollback, so the ACLs are validated before the first change.
     for (_, value) in acls.clone() {
         Acl::parse(value).map(drop)?;
     }
@@ -65,7 +67,7 @@ pub(crate) fn bootstrap(
         tables.put_inode(root, &row);
     }
     for (kind, value) in acls {
-        // The value is valid, and the directory is new.
+        // This cannot fail: the value is valid, and the directory is new.
         acl::set(tables, stamp, root, kind, value, false).ok();
     }
     tables.cells_mut().take_slot(slot);
@@ -76,6 +78,7 @@ pub(crate) fn bootstrap(
     Ok(Reply::Done)
 }
 
+/// Refuses the command unless this cell inherits rows, as every cell but the root cell does.
 fn must_be_heir(tables: &Tables) -> Result<(), FsError> {
     if tables.format_version < FormatVersion::CELLS {
         Err(FsError::NotSupported)
@@ -101,10 +104,12 @@ impl Cells<'_> {
     pub(crate) fn retained(self, key: &[u8]) -> Option<Bytes> {
         let value = self.tables.rows.get(key)?;
         match key.first()? {
+            // A chunkserver stays while a chunk of this cell has a replica on it.
             b'v' => {
                 let held = key::replicas_on(ServerId::from_raw(key::short_number_at(key, 1)));
                 self.tables.rows.collect(&held, &[], 1, |_, _| ()).pop().map(|()| value)
             }
+            // A storage class stays while objects of this cell have it.
             b'y' if self.tables.goals().object_count(key::class_at(key)) > 0 => {
                 let class: StorageClass = decode(key, &value);
                 let name = ClassName::parse(&format!("removed-{}", key::class_at(key).raw()));

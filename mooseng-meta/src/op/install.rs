@@ -1,4 +1,8 @@
-//! The life cycle of a received round: staging, publication, installation and deletion of its rows.
+//! The life cycle of a *round*, in which a *source* cell sends its state as of a snapshot, the *cut*.
+//!
+//! Its records are *staged* unseen by clients, checked and *published*, and then *installed*. Finally its staged rows
+//! are deleted (docs/design/mirrors.md). `installed` is the cut of the last complete round, from which the next may be
+//! a difference. With `None`, the next round must be full.
 //!
 //! Publication and installation are [passes](Pass) over sorted rows. Each command continues them within a budget of
 //! rows and logs where it stopped, and the namespace is consistent after every row.
@@ -41,7 +45,8 @@ impl Imports<'_> {
 
 impl ImportsMut<'_> {
     fn put_source(&mut self, source: CellId, installed: Option<SourceCut>, round: Option<InboundRound>) {
-        // Only a new cut ends what earlier rounds have skipped or omitted.
+        // The row also records what earlier rounds have skipped or omitted. That stays, unless `installed` is a new
+        // cut.
         let old = self
             .tables
             .imports()
@@ -55,7 +60,9 @@ impl ImportsMut<'_> {
     }
 }
 
-/// Refuses rounds in a cell that may hold the only copy of a change, unless it merges them and the source is its peer.
+/// Refuses a round that could overwrite the only copy of a change. A member of a shared directory merges rounds, and
+/// accepts those of its peers. Any other cell must be read-only, and must not be a frozen or deposed primary that still
+/// holds such changes.
 fn check_role(tables: &Tables, source: CellId) -> Result<(), FsError> {
     if let Some(members) = &tables.members {
         return if members.peers.contains(&source) { Ok(()) } else { Err(FsError::NotPermitted) };
@@ -71,10 +78,12 @@ fn need_round(tables: &Tables, source: CellId) -> Result<(Option<SourceCut>, Inb
     Ok((installed, round.ok_or(FsError::Stale)?))
 }
 
+/// Returns the round at the start of this phase and pass.
 fn enter(round: InboundRound, phase: InboundPhase, pass: Pass) -> InboundRound {
     InboundRound { phase, pass, resume: Bytes::new(), ..round }
 }
 
+/// Starts a round. Its `base`, if it has one, must be the installed snapshot.
 pub(crate) fn begin(
     tables: &mut Tables,
     source: CellId,
@@ -83,13 +92,13 @@ pub(crate) fn begin(
 ) -> Result<(), FsError> {
     check_role(tables, source)?;
     let Source { installed, round, .. } = tables.imports().source(source).unwrap_or_default();
-    let has =
+    let is_installed =
         |base| installed.is_some_and(|installed| (installed.epoch, installed.snapshot) == (cut.epoch, base));
     if source == tables.cell {
         return Err(FsError::Invalid);
     } else if round.is_some() {
         return Err(FsError::Exists);
-    } else if base.is_some_and(|base| !has(base)) {
+    } else if base.is_some_and(|base| !is_installed(base)) {
         return Err(FsError::Stale);
     }
     let round = InboundRound {
@@ -106,6 +115,7 @@ pub(crate) fn begin(
     Ok(())
 }
 
+/// Stores the next page of records. `position` is the position after the page.
 pub(crate) fn stage(
     tables: &mut Tables,
     source: CellId,
@@ -138,6 +148,7 @@ pub(crate) fn stage(
     Ok(())
 }
 
+/// Continues the checks of a staged round, and publishes it once they have all passed.
 pub(crate) fn publish(
     tables: &mut Tables,
     source: CellId,
@@ -181,6 +192,7 @@ pub(crate) fn publish(
     Ok(())
 }
 
+/// Continues the installation of a published round, or the deletion of its staged rows.
 pub(crate) fn install(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -208,6 +220,8 @@ pub(crate) fn install(
     })?;
     if run.round.pass == Pass::Clear {
         run.round.phase = InboundPhase::Discarding;
+        // Only a round that has omitted and skipped nothing reaches its cut. After omissions, the next round starts
+        // from the same base, if this one had a base. After a skipped record (`has_conflict`), it must be full.
         if run.round.omitted.any() {
             if run.round.is_full() || run.round.has_conflict {
                 installed = None;
@@ -229,6 +243,7 @@ pub(crate) fn install(
     Ok(())
 }
 
+/// Continues to delete the staged rows of a round that is not being installed. Succeeds if there is no round.
 pub(crate) fn discard(tables: &mut Tables, source: CellId, budget: usize) -> Result<(), FsError> {
     let Ok((installed, round)) = need_round(tables, source) else { return Ok(()) };
     let round = match round.phase {
@@ -241,8 +256,11 @@ pub(crate) fn discard(tables: &mut Tables, source: CellId, budget: usize) -> Res
 
 /// Deletes staged rows, and after an installation the chunks that it did not need. Ends the round when none is left.
 fn clear(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<(), FsError> {
-    if run.round.pass == Pass::Prune && omission::prune(&mut run)? {
-        run.round = enter(run.round, InboundPhase::Discarding, Pass::Clear);
+    if run.round.pass == Pass::Prune {
+        let is_pruned = omission::prune(&mut run)?;
+        if is_pruned {
+            run.round = enter(run.round, InboundPhase::Discarding, Pass::Clear);
+        }
     }
     let is_empty = run.round.pass != Pass::Prune
         && run.each(&key::install::staged(run.source), |run, key, _| {
@@ -250,22 +268,28 @@ fn clear(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<(), FsError> 
             Ok(())
         })?;
     let Run { tables, source, round, budget } = run;
+    // A round that has not reached its cut leaves its staged chunks for a later round. Otherwise `discard_staged`
+    // deletes some of them, and returns whether none is left.
     let is_over = is_empty
         && (installed != Some(round.cut) || tables.imports_mut().discard_staged(source, budget.max(1)));
     tables.imports_mut().put_source(source, installed, (!is_over).then_some(round));
     Ok(())
 }
 
+/// Takes a step in removing all that is stored about a source: first its round, then its staged chunks, then its rows.
 pub(crate) fn forget(tables: &mut Tables, source: CellId, budget: usize) -> Result<(), FsError> {
     match tables.imports().source(source) {
         Some(Source { round: Some(_), .. }) => return discard(tables, source, budget),
-        Some(_) if tables.imports_mut().discard_staged(source, budget) => {
-            tables.rows.delete(&key::install::source(source));
-            if tables.imports().acknowledged(source).is_some() {
-                tables.rows.delete(&key::install::acknowledged(source));
+        Some(_) => {
+            let are_chunks_gone = tables.imports_mut().discard_staged(source, budget);
+            if are_chunks_gone {
+                tables.rows.delete(&key::install::source(source));
+                if tables.imports().acknowledged(source).is_some() {
+                    tables.rows.delete(&key::install::acknowledged(source));
+                }
             }
         }
-        _ => {}
+        None => {}
     }
     Ok(())
 }

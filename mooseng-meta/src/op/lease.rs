@@ -9,8 +9,10 @@ use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Ends a chunk's lease. Copies may hold uncommitted bytes beyond the file's end, even after an earlier commit under
-/// the same lease; these must not appear when the file grows. A chunk without a commit has no valid bytes and is
-/// dropped. Below `FormatVersion::DIRECT` it is kept, and its copies stay on their servers until the next write to it.
+/// the same lease. These must not appear when the file grows, so the chunk's valid length is cut to `file_size`.
+///
+/// A chunk without a commit has no valid bytes and is dropped. Below `FormatVersion::DIRECT` it is kept, and its copies
+/// stay on their servers until the next write to it.
 pub(crate) fn end(tables: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
     if row.is_uncommitted() && tables.format_version >= FormatVersion::DIRECT {
         return match row.below.take() {
@@ -41,7 +43,8 @@ pub(crate) fn end_with_session(tables: &mut Tables, chunk: ChunkId, mut row: Chu
 }
 
 /// Releases the session's leases on these chunks, skipping those it does not hold. A writer that failed to write all
-/// copies identically releases its lease at an uncommitted version.
+/// copies identically releases its lease without committing its version. Such a chunk is marked as `differs`, so that
+/// repair reconciles its copies.
 pub(crate) fn release(
     tables: &mut Tables,
     session: SessionId,

@@ -18,7 +18,8 @@ pub(crate) fn is_unnamed(tables: &Tables, inode: InodeId) -> bool {
 /// Marks an object that has no name. The caller stores the row.
 pub(super) fn mark_unnamed(tables: &mut Tables, inode: InodeId, row: &mut InodeRow) {
     if row.is_dir() {
-        // The former parent may become a descendant, and every chain of parents must end at the root.
+        // The former parent may move below this directory, which would form a cycle. Every chain of parents must end at
+        // the root.
         row.parent = tables.cell.root();
         row.nlink = row.nlink.max(2);
     }
@@ -37,7 +38,7 @@ pub(super) fn revive(tables: &mut Tables, inode: InodeId, row: &mut InodeRow) {
     mark_unnamed(tables, inode, row);
 }
 
-/// Adds a name, which must be free, to a live directory. A directory must be unnamed.
+/// Adds a name, which must be free, to a live directory. If `inode` is a directory, it must be unnamed.
 pub(super) fn link(tables: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId) {
     let Some(mut row) = tables.inode(inode) else { return };
     if is_unnamed(tables, inode) {
@@ -71,7 +72,8 @@ fn count_entry(tables: &mut Tables, parent: InodeId, target: &InodeRow, change: 
     tables.put_inode(parent, &dir);
 }
 
-/// Parses a row of the table of directory entries.
+/// Parses a row of the table of directory entries into directory, name and target. The name follows 17 bytes of the
+/// key: the table, the directory and the hash.
 pub(super) fn parse_entry(key: &[u8], value: &[u8]) -> Option<(InodeId, FileName, Dentry)> {
     let name = FileName::parse(key.get(17..)?).ok()?;
     Some((InodeId::from_raw(key::number_at(key, 1)), name, crate::codec::v1::row::decode(key, value)))

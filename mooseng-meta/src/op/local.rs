@@ -1,7 +1,8 @@
 //! Local-only directories, in which a former primary keeps the files that its successor never received.
 //!
-//! Rounds leave their entries alone, and users may remove those. The mark of a directory holds the name under which it
-//! returns to `lost+found` if a round removes or replaces its place.
+//! The rounds that the cell receives as a mirror leave their entries alone, and users may remove those. A row, the
+//! *mark*, makes a directory local-only. It holds the name under which the directory returns to `lost+found` if a round
+//! removes or replaces its place.
 
 use bytes::Bytes;
 use mooseng_types::{
@@ -29,7 +30,7 @@ pub(super) fn unmark(tables: &mut Tables, inode: InodeId) {
 }
 
 /// Creates a local-only directory in another one, or with `None` in `lost+found`. A name that is taken gets a numeric
-/// suffix.
+/// suffix. `access` is the mode, the owner and the group.
 pub(crate) fn make_directory(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -92,8 +93,9 @@ pub(crate) fn free_name(tables: &Tables, parent: InodeId, name: &FileName) -> Fi
     names.find(|name| tables.dentry(parent, name).is_none()).unwrap_or_else(|| name.clone())
 }
 
-/// Gives an unnamed local-only directory a place again. Returns false if the directory is not local-only, or if it is a
-/// `lost+found` that the source's has replaced: then its subdirectories move instead.
+/// Links a local-only directory that has lost its name into `lost+found`, and returns whether it did. It does not link
+/// an ordinary directory. Nor does it link a `lost+found` that the source's has replaced and that holds only local-only
+/// directories; those move instead.
 pub(super) fn relink(tables: &mut Tables, stamp: TimeNs, inode: InodeId) -> bool {
     let Some(name) = tables.rows.get(&key::install::local(inode)) else { return false };
     let holds_only_local =
@@ -107,12 +109,13 @@ pub(super) fn relink(tables: &mut Tables, stamp: TimeNs, inode: InodeId) -> bool
     true
 }
 
-/// Makes local-only directories ordinary ones, and puts them and their entries into the next
-/// difference. Returns whether none is left; otherwise the caller repeats the call.
+/// Makes local-only directories ordinary ones, and marks them and their entries as changed, so that the next round
+/// sends them to the other cells. Returns whether none is left; otherwise the caller repeats the call.
 pub(crate) fn adopt(tables: &mut Tables) -> bool {
     let mut budget = ADOPT_MAX;
     for _ in 0..ADOPT_MAX {
         let Some(inode) = next_to_adopt(tables) else { break };
+        // `ADOPTED` holds the entry at which the previous call ran out of budget.
         let from =
             tables.rows.get(key::install::ADOPTED).filter(|from| from.starts_with(&key::dentries(inode)));
         let entries = tables.rows.collect(
@@ -145,8 +148,8 @@ pub(crate) fn adopt(tables: &mut Tables) -> bool {
     next_to_adopt(tables).is_none()
 }
 
-/// Returns a local-only directory whose parent is an ordinary one. A failback may interrupt the adoption, and it does
-/// not look for ordinary directories inside local-only ones.
+/// Returns a local-only directory whose parent is an ordinary one, so that adoption works from the top down. A failback
+/// may interrupt the adoption, and would miss an ordinary directory inside a local-only one.
 fn next_to_adopt(tables: &Tables) -> Option<InodeId> {
     let first = tables.rows.collect(key::install::LOCAL, &[], 1, |key, _| key::install::inode_at(key)).pop();
     let above = |at: &InodeId| Some(tables.inode(*at)?.parent).filter(|parent| is_local(tables, *parent));
@@ -165,7 +168,7 @@ fn name_of(tables: &Tables, parent: InodeId, inode: InodeId) -> Option<FileName>
         .map(|(name, _)| name)
 }
 
-/// Puts an object and its chunks into the next difference. Returns the number of chunks.
+/// Marks an object and its chunks as changed, so that the next round sends them. Returns the number of chunks.
 fn mark_changed(tables: &mut Tables, inode: InodeId) -> usize {
     tables.rows.mark_changed(&key::inode(inode));
     let chunks = tables.shared_chunks().extents_from(inode, ChunkIndex::from_raw(0), usize::MAX);

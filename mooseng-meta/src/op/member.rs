@@ -80,7 +80,8 @@ pub(crate) fn restart_session(tables: &mut Tables, session: SessionId) -> Reply 
     Reply::Done
 }
 
-/// Ends a session's reservations and write leases, after `prepare` has seen each leased chunk.
+/// Ends a session's chunk reservations, quota credit and write leases. `prepare` may change the row of each leased
+/// chunk first.
 fn end_writes(tables: &mut Tables, session: SessionId, prepare: fn(&mut ChunkRow)) {
     super::chunk_reservation::end_session(tables, session);
     super::credit::end_session(tables, session);
@@ -182,7 +183,7 @@ pub(crate) fn raise_format_version(tables: &mut Tables, format_version: FormatVe
         if tables.namespace().is_trash_mirrored() && !was_trash_mirrored {
             super::snapshot::begin_mirroring_trash(tables);
         }
-        // A new cell needs no further step.
+        // This starts the backfill of the usage totals. A new cell has so few objects that this one step completes it.
         super::usage::advance(tables);
         if !had_codes {
             class::create_predefined_coded(tables);

@@ -25,11 +25,11 @@ pub(crate) fn add(
         return Err(FsError::Invalid);
     }
     let primary = junction.primary.and_then(|cell| map.cell(cell));
-    let is_open = match junction.kind {
+    let accepts_cell = match junction.kind {
         JunctionKind::Local => primary.is_some_and(|cell| cell.phase == CellPhase::Active),
         JunctionKind::Shared => map.accepts_member(junction.id),
     };
-    if !is_open || map.cells_of(junction.id).any(|cell| cell.region == region) {
+    if !accepts_cell || map.cells_of(junction.id).any(|cell| cell.region == region) {
         return Err(FsError::Stale);
     }
     if map.cells.len() >= CELLS_MAX {
@@ -37,7 +37,8 @@ pub(crate) fn add(
     }
     let id = map.next_id(after).ok_or(FsError::NoSpace)?;
     let slot = u8::try_from(junction.next_slot).map_err(|_| FsError::NoSpace)?;
-    // The last slots hold the inode numbers of snapshots.
+    // A slot is the range of inode numbers from which a cell allocates. The last slots hold the inode numbers of
+    // snapshots.
     if tables.shared_chunks().shares_chunks()
         && u64::from(slot) << crate::cells::SLOT_SHIFT >= mooseng_types::snapshot::FIRST_COUNT
     {
@@ -70,7 +71,8 @@ pub(crate) fn set(tables: &mut Tables, cell: CellId, settings: MirrorSettings) -
     Ok(Reply::Done)
 }
 
-/// Records a role that a cell has reported, unless the map has a greater one.
+/// Records a role (a primary and its generation) that a cell has reported. Returns `ESTALE` unless the junction has a
+/// role and this one is greater.
 pub(crate) fn set_primary(tables: &mut Tables, role: Role) -> Result<Reply, FsError> {
     let junction = tables.cell_map.junction_of(role.primary).cloned().ok_or(FsError::NotFound)?;
     if junction.role().is_none_or(|known| known >= role) {

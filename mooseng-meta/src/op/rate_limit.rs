@@ -14,6 +14,7 @@ impl AccessPolicy<'_> {
     #[must_use]
     pub fn rate_limits(self) -> RateLimits {
         let mut limits: RateLimits = self.tables.row(key::RATE_LIMITS).unwrap_or_default();
+        // The row may still have the limits of exports that were removed.
         limits.retain(|subject, _| self.has_subject(subject));
         limits
     }

@@ -21,7 +21,8 @@ pub(crate) fn configure(
     Ok(Reply::Done)
 }
 
-/// Changes the state. Only `Recovering` follows `Degraded`, because chunks written meanwhile lack that region.
+/// Changes the state. A `Degraded` state can only stay as it is or become `Recovering`, because the chunks written
+/// meanwhile lack copies in the missing region.
 pub(crate) fn set_state(tables: &mut Tables, generation: u64, state: &RegionState) -> Result<Reply, FsError> {
     let old = current(tables, generation)?;
     let is_known = state.degraded().is_none_or(|region| old.layout.holds_data(region));

@@ -21,6 +21,7 @@ const EXPIRED_MAX: usize = 16;
 /// Reserves the next range and expires some old reservations.
 pub(crate) fn reserve(tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
     let count = tables.counters.next_inode.next_multiple_of(RESERVED_INODES);
+    // This refuses a range whose last number the cell does not own.
     tables.cells().own_inode(count + RESERVED_INODES - 1)?;
     let first = tables.cells().own_inode(count)?;
 

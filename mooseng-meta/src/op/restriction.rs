@@ -6,8 +6,9 @@ use crate::lease_conflict::LeaseConflict;
 use crate::reply::Reply;
 use crate::tables::Tables;
 
-/// Replaces an object's restrictions. A new one waits for all write leases on the file: chunkservers would accept their
-/// holders' writes, and those writers first commit what they have accepted.
+/// Replaces an object's restrictions. Adding one gives `LeaseHeld` while the file has any write lease. Chunkservers
+/// would go on accepting the holder's writes, and the holder must first commit the data that it has accepted from
+/// programs.
 pub(crate) fn set(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -35,6 +36,7 @@ pub(crate) fn set(
 
 /// Returns a lease that blocks the change.
 pub(crate) fn lease_conflict(tables: &Tables, inode: InodeId, wanted: InodeFlags) -> Option<LeaseConflict> {
+    // These are the wanted restrictions without those that the object has already.
     let added = wanted.restrictions().with(tables.inode(inode)?.flags, false);
     if added.is_empty() {
         return None;

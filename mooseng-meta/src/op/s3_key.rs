@@ -14,11 +14,13 @@ impl AccessPolicy<'_> {
     #[must_use]
     pub fn s3_keys(self) -> Vec<S3Key> {
         let mut keys: Vec<S3Key> = self.tables.row(key::S3_KEYS).unwrap_or_default();
+        // The row may still have the keys of exports that were removed.
         keys.retain(|key| key.export.is_none_or(|id| self.tables.exports.contains_key(&id)));
         keys
     }
 }
 
+/// Adds a key if `is_valid`, and otherwise revokes the key with its id.
 pub(crate) fn set(tables: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result<Reply, FsError> {
     let mut keys = tables.access().s3_keys();
     if !is_valid {
@@ -35,7 +37,9 @@ pub(crate) fn set(tables: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result
     Ok(Reply::Done)
 }
 
-/// Keeps the keys that neither history has revoked since the policy numbered `common`.
+/// After a restore, merges this cell's keys with the `lost` ones of the history that the restore has forgotten. Both
+/// histories share the policy numbered `common`. A key that is newer than that stays. An older one stays only if both
+/// have it, because otherwise one of them has revoked it.
 pub(super) fn reinstate(tables: &mut Tables, lost: &[S3Key], common: u64) {
     let own = tables.access().s3_keys();
     let has = |all: &[S3Key], one: &S3Key| all.iter().any(|key| key.id == one.id);

@@ -1,8 +1,8 @@
 //! Suspended write leases.
 //!
-//! A cut *suspends* the leases of a [lapsed](super::lapse) session instead of ending them: it takes their chunks as a crash
-//! would leave them, under a content tag of their own. The holder's next grant or commit waits for the pins, like any new
-//! writer.
+//! A *cut* takes the snapshot that a round sends to other cells. It *suspends* the leases of a [lapsed](super::lapse)
+//! session instead of ending them: it takes their chunks as a crash would leave them. The holder's next grant or commit
+//! waits for the snapshot's pins on the chunk, like any new writer.
 
 use mooseng_types::ChunkId;
 
@@ -14,10 +14,12 @@ use crate::tables::Tables;
 /// Marks the content tag of a suspended lease. The other bits are the number of the snapshot that suspended it.
 pub(super) const SUSPENDED: u64 = 1 << 63;
 
-/// Suspends the leases of lapsed sessions and the `stalled` ones, just before this snapshot begins. A holder continues
-/// under the same version, so the version cannot identify the bytes.
+/// Suspends the leases of lapsed sessions and the `stalled` ones, just before this snapshot begins. A content tag,
+/// which identifies a chunk's bytes, normally derives from its version. A holder continues under the same version, so
+/// each of these chunks gets a special tag.
 pub(super) fn suspend_leases(tables: &mut Tables, snapshot: SnapshotId, stalled: Vec<(ChunkId, ChunkRow)>) {
-    // An active holder may have synced an overwrite since the last cut, without a grant or a commit.
+    // The holder of a stalled lease is active, and may have synced an overwrite since the last cut, without a grant or
+    // a commit. Ending an earlier suspension gives the chunk a new tag below.
     for (chunk, row) in &stalled {
         if tables.cuts().pins_on(*chunk, row).is_empty() {
             end(tables, *chunk);
@@ -42,14 +44,15 @@ pub(super) fn suspend_leases(tables: &mut Tables, snapshot: SnapshotId, stalled:
     }
 }
 
-/// Must precede any use or end of a chunk's lease. If that is suspended, the next round ships the chunk again, because
-/// the holder may have written to it after a subscriber read it.
+/// Ends the suspension of a chunk's lease, if it has one. Must precede any use or end of the lease. The next round then
+/// ships the chunk again, because the holder may have written to it after a subscriber read it.
 pub(super) fn end(tables: &mut Tables, chunk: ChunkId) {
     let Some(row) = tables.chunk(chunk).filter(|row| is_suspended(tables, chunk, row)) else { return };
     tables.cuts_mut().record_pins(chunk, &row);
     tables.cuts_mut().drop_content_tag(chunk);
     tables.cuts_mut().mark_chunk_changed(chunk, &row);
-    // Only a write links a displaced file back.
+    // A displaced file is one that a merge has replaced while it was open. Recording an edit would link it back, which
+    // only a write may do.
     if tables.is_shared() && !tables.path_table().is_displaced(row.inode) {
         shared::record_edit(tables, row.inode);
     }

@@ -13,7 +13,7 @@ use crate::reply::Reply;
 use crate::tables::{Namespace, Tables};
 use crate::trash_row::TrashRow;
 
-/// Moves an object that lost its last name to the trash, if its class has a trash retention.
+/// Moves an object that lost its last name to the trash, if its class has a trash retention. Returns whether it did.
 pub(super) fn take(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -93,6 +93,7 @@ pub(super) fn leave(tables: &mut Tables, inode: InodeId, trashed: &TrashRow) {
     tables.rows.delete(&key::trash_end(trashed.due(), inode));
 }
 
+/// Makes the next round to a mirror include the object, and keeps its old trash row for the rounds in progress.
 fn before_change(tables: &mut Tables, inode: InodeId) {
     if tables.namespace().is_trash_mirrored() {
         tables.rows.mark_changed(&key::inode(inode));

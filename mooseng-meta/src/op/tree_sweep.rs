@@ -1,4 +1,7 @@
 //! Empties the table of a removed snapshot: each image passes to the previous snapshot that reads it, or is dropped.
+//!
+//! An *image* is the old value of a row that changed after the snapshot. A snapshot reads the first image in its own
+//! table or a later one, so an earlier snapshot may depend on this table (docs/design/snapshots.md).
 
 use mooseng_types::InodeId;
 
@@ -15,7 +18,8 @@ const IMAGES_MAX: usize = 256;
 pub(crate) fn sweep(tables: &mut Tables, table: u64) -> Reply {
     let removed = tree::numbered(tree::REMOVED, table);
     let prefix = tree::image(table, &[]);
-    // The cursor spares each step the tombstones of the earlier ones.
+    // The removed snapshot's row holds a cursor, so that a step does not scan the tombstones of the images that earlier
+    // steps have deleted.
     let Some(cursor) = tables.rows.get(&removed) else { return Reply::Done };
     let images = tables
         .rows
@@ -23,6 +27,7 @@ pub(crate) fn sweep(tables: &mut Tables, table: u64) -> Reply {
     for (key, image) in &images {
         pass_on(tables, table, key::imaged(key), image);
     }
+    // After a full page, more images may follow.
     if let Some((last, _)) = images.get(IMAGES_MAX - 1) {
         tables.rows.put(&removed, last.clone().into());
     } else {
@@ -33,10 +38,13 @@ pub(crate) fn sweep(tables: &mut Tables, table: u64) -> Reply {
     Reply::Done
 }
 
+/// Moves an image to its *heir*, the newest remaining snapshot that may contain the object and reads this image.
+/// Without an heir, it drops the image.
 fn pass_on(tables: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
     let Some((inode, _)) = tree::owner(key) else { return };
     let heir = tables.rows.trees.newest(&image.cover).filter(|heir| {
         let is_read = tables.rows.head(key).as_of(*heir).is_some_and(|(read, _)| read == table);
+        // Of an object that is younger than the heir, the heir needs only the image of the inode, which records that.
         is_read && (key[0] == b'i' || !tables.rows.is_born_after(inode, *heir))
     });
     tables.rows.delete_tree_image(table, key, image.value.as_ref());
@@ -44,6 +52,8 @@ fn pass_on(tables: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
         tables.rows.put_tree_image(heir, key, image);
     }
     match (key[0], &image.value) {
+        // The image names a chunk of a file. The heir takes over the references to it and to the chunks underneath it.
+        // It gets them first, because a chunk is deleted with its last reference.
         (b'f', Some(value)) => {
             let chunk = decode::<Number>(key, value).chunk();
             let holder = Holder { table, at: tree::extent(key) };
@@ -63,6 +73,7 @@ fn pass_on(tables: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
     }
 }
 
+/// Deletes the row that lists the snapshots of the trees that an object has left, if none of them exists any more.
 fn forget_departure(tables: &mut Tables, inode: InodeId) {
     let key = tree::numbered(tree::LEFT, inode.raw());
     if tables.row::<Cover>(&key).is_some_and(|cover| tables.rows.trees.newest(&cover).is_none()) {

@@ -1,4 +1,8 @@
 //! Keeps the [totals](crate::usage) in step with the objects.
+//!
+//! Each object with a name is *charged* to three accounts: its owner, its group and one directory. Commands only note
+//! the objects that they change, and the end of the log entry updates the totals. The *backfill* charges the objects
+//! from before format version 20 (docs/design/usage.md).
 
 use std::collections::BTreeMap;
 
@@ -14,7 +18,8 @@ use crate::reply::Reply;
 use crate::tables::{Accounts, AccountsMut, Tables};
 use crate::usage::{Backfill, Charge, Usage};
 
-/// The directories that a change climbs within its entry.
+/// The levels of directories whose totals one log entry updates. The change for the next level is stored as a *carry*,
+/// which a later entry moves further up.
 const LEVELS_MAX: usize = 64;
 /// The rows that one step of the backfill reads, and the carries that one step moves. They bound the delay of other commands.
 const BACKFILL_ROWS: usize = 512;
@@ -23,7 +28,8 @@ const CARRIES_PER_STEP: usize = 16;
 type Changes = BTreeMap<Account, Usage>;
 
 impl AccountsMut<'_> {
-    /// Must be called before every change of an object's inode or back-references.
+    /// Notes the charge that the totals hold for an object. Must be called before every change of its inode or
+    /// back-references.
     pub(crate) fn note_charge(&mut self, inode: InodeId) {
         if !matches!(self.tables.accounting.backfill, Backfill::Links(_))
             && !self.tables.accounting.noted.contains_key(&inode)
@@ -40,6 +46,7 @@ impl Accounts<'_> {
         match row.parent {
             parent if parent == inode || row.nlink == 0 => None,
             parent if parent.raw() != 0 => Some(parent),
+            // The inode records no directory. Its first back-reference names the one with the lowest number.
             _ => self
                 .tables
                 .rows
@@ -55,6 +62,8 @@ impl Accounts<'_> {
         })
     }
 
+    /// Returns what an object adds to which accounts; `None` if it is charged to no directory, or the backfill charges
+    /// nothing yet.
     pub(crate) fn charge(self, inode: InodeId, row: &InodeRow) -> Option<Charge> {
         let is_counted = match self.tables.accounting.backfill {
             Backfill::Links(_) => return None,
@@ -96,6 +105,7 @@ pub(crate) fn settle(tables: &mut Tables) {
         if old == new {
             continue;
         }
+        // The old charge is subtracted, and the new one is added.
         for (charge, sign) in
             old.map(|counted| (counted, -1)).into_iter().chain(new.map(|counted| (counted, 1)))
         {
@@ -103,6 +113,7 @@ pub(crate) fn settle(tables: &mut Tables) {
             for account in charge.owners.into_iter().chain([directory]) {
                 changes.entry(account).or_default().add(&charge.usage, sign);
             }
+            // A directory that moves takes the totals of its contents along.
             if charge.is_directory {
                 changes
                     .entry(directory)
@@ -162,6 +173,8 @@ pub(crate) fn advance(tables: &mut Tables) -> Reply {
     Reply::Done
 }
 
+/// Takes a step of the backfill. Its first pass records the missing back-references, and its second charges the
+/// objects.
 pub(crate) fn backfill(tables: &mut Tables, limit: usize) {
     if tables.accounting.backfill == Backfill::Done {
         return;
@@ -181,6 +194,7 @@ pub(crate) fn backfill(tables: &mut Tables, limit: usize) {
         let inodes = tables
             .rows
             .collect(b"i", &key::inode(from), limit + 1, |key, _| InodeId::from_raw(key::number_at(key, 1)));
+        // These objects are noted as uncounted. The position then moves past them, so `settle` adds them to the totals.
         for inode in inodes.iter().take(limit) {
             tables.accounts_mut().note_charge(*inode);
         }

@@ -87,6 +87,7 @@ pub(crate) fn remove(
     let place = key::xattr(inode, name);
     row.flags.check_unrestricted()?;
     if !tables.rows.contains(&place) {
+        // An ACL has a row of another table, and an empty value removes it.
         let kind = acl::kind_of(tables, name).ok_or(FsError::NoAttribute)?;
         return acl::set(tables, stamp, inode, kind, &[], false).map(|_| Reply::Done);
     }

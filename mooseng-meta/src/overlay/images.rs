@@ -1,4 +1,6 @@
-//! Before-images: written below all commands, so that none can miss one, and read to see the rows as of a snapshot.
+//! Before-images: the old values of rows, which are read to see the rows as of a snapshot. The overlay stores them
+//! whenever a row is written, so no command can miss one. Each snapshot has a *table* of them, with the first change of
+//! each row after its cut. A snapshot is *open* while a round sends it to another cell (docs/design/mirrors.md).
 //!
 //! They are ordinary rows, so the rolling hash covers them, and restarts and Raft snapshots keep them.
 
@@ -25,8 +27,8 @@ impl RowPage {
         Self { rows: BTreeMap::new(), next: end }
     }
 
-    /// Adds the first `limit` rows of a source; earlier sources take precedence. The page ends where the first source was
-    /// cut off.
+    /// Adds up to `limit` rows that were read from one source; earlier sources take precedence. A source with `limit`
+    /// rows may have more, so the page ends after its last row at the latest.
     pub(super) fn add(&mut self, source: Vec<(Vec<u8>, Option<Bytes>)>, limit: usize) {
         if let Some((last, _)) = source.get(limit - 1) {
             self.next = self.next.take().into_iter().chain([key::after(last)]).min();
@@ -87,7 +89,7 @@ impl Overlay {
         self.capture(key, kind == Versioned::Listed, deletes);
     }
 
-    /// Makes the next difference include an inode or a directory entry, even if its row stays the same.
+    /// Makes the next round list an inode or a directory entry as changed, even if its row stays the same.
     pub(crate) fn mark_changed(&mut self, key: &[u8]) {
         self.capture(key, true, false);
     }
@@ -97,6 +99,9 @@ impl Overlay {
         self.capture(key, false, false);
     }
 
+    /// Stores the image of a row in the newest table that is not released, unless the row has one since that snapshot.
+    /// Rounds find their changes by the keys of *listed* rows, so those always get an image. Values and other rows are
+    /// needed only while a snapshot is open.
     fn capture(&mut self, key: &[u8], is_listed: bool, deletes: bool) {
         let keeps_value = self.snapshots.open().next().is_some();
         let kept = self
@@ -111,7 +116,7 @@ impl Overlay {
         }
         // Later tables are released, and will be merged into this one.
         match self.first_image(table, key) {
-            // A temporary file leaves nothing behind.
+            // The row was created after the snapshot and is deleted again, so a temporary file leaves no image behind.
             Some((found, Image::Absent)) if deletes && found == table && self.is_last_cut(table) => {
                 self.delete_image(table, key);
             }
@@ -125,8 +130,9 @@ impl Overlay {
         }
     }
 
-    /// Whether no subscriber can have a row that was created after this snapshot. From format version 20 it may have
-    /// installed most of a round that was then abandoned.
+    /// Whether no subscriber can have a row that was created after this snapshot. That requires that no later snapshot
+    /// exists. From format version 20, none may even have been taken: a subscriber may have installed most of a round
+    /// that omitted files, and whose snapshot was then abandoned.
     fn is_last_cut(&self, table: SnapshotId) -> bool {
         let may_omit = || {
             let stored =

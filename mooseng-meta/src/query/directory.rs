@@ -41,6 +41,7 @@ impl Namespace<'_> {
         let mut end = true;
         let from = key::dentries_from(inode, cookie.saturating_add(1));
         self.tables.rows.scan(&key::dentries(inode), &from, &mut |key, value| {
+            // A key is the table (1 byte), the directory (8), the cookie (8) and the name.
             let cookie = key::number_at(key, 9);
             let is_new_cookie = entries.last().is_none_or(|last| last.cookie != cookie);
             if is_new_cookie && entries.len() >= entries_max.max(1) {

@@ -1,4 +1,4 @@
-//! Queries on a cell's sources.
+//! Queries on a cell's *sources*, the cells from which it receives rounds of changes (docs/design/mirrors.md).
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use crate::staged_chunks::{Position, WantedExtent};
 use crate::tables::Imports;
 
 impl Imports<'_> {
-    /// Returns up to `limit` extents of the staged records whose files lack their data, in order of position and
-    /// following `after`. Those that already have a staged chunk are included.
+    /// Returns up to `limit` extents that the current round has received and whose data the local files lack, in order
+    /// of position and following `after`. Those that already have a staged chunk are included.
     #[must_use]
     pub fn wanted_extents(self, source: CellId, after: Option<Position>, limit: usize) -> Vec<WantedExtent> {
         install::wanted_extents(self.tables, source, after, limit)

@@ -1,4 +1,7 @@
 //! Queries on pins, clones and the leases that prevent a cut.
+//!
+//! A *cut* takes the snapshot that a round sends to other cells. The snapshot *pins* the extents that they have yet to
+//! fetch. A *clone* is a copy that preserves a pinned extent, so that its file can be written.
 
 use mooseng_types::ChunkId;
 
@@ -30,7 +33,7 @@ impl Cuts<'_> {
     #[must_use]
     pub fn snapshots_pinning(self, at: ExtentId) -> Vec<SnapshotId> {
         let found = self.tables.chunk_at(at.0, at.1);
-        found.iter().flat_map(|(chunk, row)| self.pins_on(*chunk, row)).map(|pin| pin.0).collect()
+        found.iter().flat_map(|(chunk, row)| self.pins_on(*chunk, row)).map(|(snapshot, _)| snapshot).collect()
     }
 
     /// Returns the clone that is being made of an extent.

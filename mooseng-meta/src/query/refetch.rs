@@ -1,4 +1,6 @@
 //! Queries by which a cell finds the content of a lost chunk in another cell of its junction.
+//!
+//! A *content tag* identifies the bytes of a chunk in all cells (docs/design/mirrors.md).
 
 use mooseng_types::{ChunkId, InodeId};
 
@@ -35,7 +37,8 @@ impl Imports<'_> {
     }
 
     /// Returns the chunks that have the content which another cell has lost: those with its tag, and then that of the
-    /// same [version of the file](Self::file_version). Members do not learn of tags that repair or a restore changes.
+    /// same [version of the file](Self::file_version). The members of a shared directory do not learn of tags that
+    /// repair or a restore changes, so the tag alone could miss the chunk.
     #[must_use]
     #[doc(hidden)]
     pub fn replacements(self, lost: &WantedExtent, file_version: &[u8]) -> Vec<(ChunkId, ChunkRow)> {
@@ -47,7 +50,8 @@ impl Imports<'_> {
             })
         };
         let mut chunks = self.chunks_with(lost);
-        // The index lacks a tag that a merged patch has passed on.
+        // `chunks_with` uses the index of tags, which lacks a tag that a merged patch has passed on. The chunk at the
+        // same position may have it.
         chunks.extend(
             of_file(lost.inode)
                 .filter(|(chunk, row)| self.tables.cuts().content_tag(*chunk, row) == lost.tag),

@@ -16,7 +16,6 @@ impl MetaState {
 
     /// Makes the renames of small trees take several log entries too. Only for tests, because replicas must agree on it.
     #[doc(hidden)]
-    #[doc(hidden)]
     pub fn limit_moved_paths(&mut self, per_entry: usize) {
         self.tables.moved_paths_max = per_entry;
     }
@@ -36,7 +35,8 @@ impl PathTable<'_> {
         self.tables.counters.next_inode
     }
 
-    /// Whether an orphan is displaced, and already existed at this [`inode_horizon`](Self::inode_horizon).
+    /// Whether an orphan is *displaced*, so that a write would link it back at the path where a merge replaced it, and
+    /// already existed at this [`inode_horizon`](Self::inode_horizon).
     #[must_use]
     #[doc(hidden)]
     pub fn is_displaced_below(self, inode: InodeId, horizon: u64) -> bool {

@@ -1,4 +1,4 @@
-//! Queries on snapshots.
+//! Queries on the snapshots that a cell sends to other cells in rounds. Those that users take are in `tree_snapshot`.
 
 use mooseng_types::InodeId;
 

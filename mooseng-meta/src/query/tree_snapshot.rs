@@ -46,7 +46,7 @@ impl<'a> Trees<'a> {
         self.tables.rows.trees.shows(inode)
     }
 
-    /// Returns the number of an object's snapshot, and its original.
+    /// For an object in a snapshot, returns the number of the snapshot and the inode of the live object that it shows.
     #[must_use]
     #[doc(hidden)]
     pub fn original(self, shown: InodeId) -> Option<(u64, InodeId)> {
@@ -91,7 +91,8 @@ impl<'a> Trees<'a> {
             .collect()
     }
 
-    /// Returns up to `limit` leases of lapsed sessions whose chunks need a stand-in before a snapshot.
+    /// Returns up to `limit` leases of lapsed sessions whose chunks need a *stand-in*, a copy that a snapshot gets
+    /// instead of the leased chunk.
     #[must_use]
     #[doc(hidden)]
     pub fn missing_stand_ins(self, root: InodeId, limit: usize) -> Vec<LeaseConflict> {
@@ -119,8 +120,9 @@ impl<'a> Trees<'a> {
         Some((row.mode, rows.get_in(number, &key::xattr(original, CAPABILITIES))))
     }
 
-    /// Returns objects in the snapshot of `from` that may differ in that of `to`, or now: files with other chunks, and the
-    /// directories above any changed object. Also returns the cursor of the next page, which is empty at the end.
+    /// Returns the objects in the snapshot of `from` that may differ in `to`, which is in another snapshot or live:
+    /// files with other chunks, and the directories above any changed object. Also returns the cursor of the next page,
+    /// which is empty at the end.
     #[doc(hidden)]
     pub fn snapshot_changes(
         self,

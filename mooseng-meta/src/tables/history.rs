@@ -16,7 +16,8 @@ impl Tables {
         self.pending_history = PendingHistory { users: users.clone(), ..PendingHistory::default() };
     }
 
-    /// Begins a command, which may be part of another. `naming` is what a new name means, unless it is a creation.
+    /// Begins a command, which may be part of another. `naming` is the action to record when it adds a name; `None`
+    /// stands for `Create`.
     pub(crate) fn note_command(&mut self, naming: Option<Action>) {
         self.flush_history();
         self.pending_history.naming = naming;
@@ -41,10 +42,9 @@ impl Tables {
                 self.context.session.and_then(|session| self.row::<SessionRecord>(&key::session(session)));
             row.map(|row| Author::new(display_name(&row.name), None)).unwrap_or_default()
         });
-        self.pending_history
-            .author
-            .insert(Author { user: self.pending_history.users.of(self.pending_history.position), ..known })
-            .clone()
+        // The client is the same for the whole entry, but each change of a batch may have another user.
+        let user = self.pending_history.users.of(self.pending_history.position);
+        self.pending_history.author.insert(Author { user, ..known }).clone()
     }
 
     /// Notes that a name is about to get another target, or none.
@@ -80,6 +80,7 @@ impl Tables {
 
     /// Notes a change to the permissions of an object.
     pub(crate) fn note_permissions(&mut self, object: InodeId, kind: FileKind, action: Action) {
+        // `directories_of` returns up to one more than its limit, so this is one directory at most.
         let directory = self.rows.directories_of(object, 0).pop();
         self.pending_history.pending.push(ObjectChange {
             object,

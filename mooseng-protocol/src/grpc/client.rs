@@ -158,6 +158,7 @@ async fn open(
     socket.handshake_while(limit, limit, &mut || true).map_err(failed)?;
     dial.verify_server(&socket)?;
     let socket = Arc::new(socket);
+    // The server's own error takes precedence, and then a TLS alert. With neither, the peer does not serve gRPC.
     let refused = |status: Option<Status>| {
         // The socket repeats a TLS alert at every read.
         let alert = { &*socket }.read(&mut [0]).err().filter(|error| tls_error(error).is_some());

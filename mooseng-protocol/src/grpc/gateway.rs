@@ -22,7 +22,7 @@ use super::relay::Relay;
 use super::server::{block_on, serve_links};
 use crate::transport::Socket;
 
-/// The open connections. One more displaces the oldest that has made no authenticated call.
+/// The most open connections. One more displaces the oldest that has made no authenticated call.
 pub(super) const CONNECTIONS_MAX: usize = 64;
 /// The concurrent calls on one connection.
 const STREAMS_MAX: u32 = 32;
@@ -48,7 +48,8 @@ pub struct Gateway {
 struct State {
     /// The connections, oldest first.
     links: Vec<Weak<Link>>,
-    /// The channels to the thread, which ends when they are dropped.
+    /// The channels to the thread: one for accepted connections, and one that only signals the stop. The thread ends
+    /// when they are dropped.
     running: Option<(mpsc::Sender<Accepted>, oneshot::Sender<()>)>,
     thread: Option<JoinHandle<()>>,
 }
@@ -143,7 +144,7 @@ impl State {
         true
     }
 
-    /// Tells the thread to end if it has no connection.
+    /// Makes the thread end if it has no connection, by dropping the channels to it.
     fn retire_if_idle(&mut self) {
         if self.links.iter().all(|link| link.strong_count() == 0) {
             self.running = None;

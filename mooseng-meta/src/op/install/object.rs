@@ -1,4 +1,5 @@
-//! Installs one object with its attributes and content, in a single step. Its links come from the names.
+//! Installs one object of a round with its attributes and content, in a single step. Its link count and parent stay as
+//! they are; the later passes over the names change those.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +50,7 @@ fn parts_of(run: &Run<'_>, record: &ObjectRecord) -> Parts {
         }
         true
     });
+    // A round carries quotas as extended attributes whose names begin with a NUL.
     parts.quotas = parts.xattrs.extract_if(.., |name, _| name.starts_with(&[0])).collect();
     parts
 }
@@ -73,7 +75,9 @@ fn install(run: &mut Run<'_>, stamp: TimeNs, record: &ObjectRecord) {
         row.class = class::DEFAULT;
     }
     if old.is_none_or(|old| old.class != row.class) {
-        old.inspect(|old| run.tables.goals_mut().leave_class(old.class));
+        if let Some(old) = old {
+            run.tables.goals_mut().leave_class(old.class);
+        }
         run.tables.goals_mut().join_class(row.class);
     }
     let mut is_changed = set_xattrs(run.tables, inode, &mut row, &parts.xattrs);
@@ -89,13 +93,15 @@ fn install(run: &mut Run<'_>, stamp: TimeNs, record: &ObjectRecord) {
             let (old_size, old_content) = old.map_or((0, first_content), |old| (old.size, old.content));
             let used = &mut run.tables.counters.totals.used_bytes;
             *used = (*used - old_size).saturating_add(row.size);
+            // Both calls must run, so this uses `|`.
             let is_rewritten = set_row(run.tables, &key::inline(inode), record.inline.as_ref())
                 | set_extents(run, inode, record, &parts.extents)
                 | (row.size != old_size);
             row.content = row.content.max(old_content + u64::from(is_rewritten));
             allocation::count_shipped_data(run.tables, inode, &mut row);
             if old.is_some_and(|old| old.class != row.class || old.nlink == 0) {
-                // The goal of the chunks may have changed.
+                // The goal of the chunks depends on the class, and on whether the file is in the trash. Either may have
+                // changed.
                 let chunks = run.tables.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
                 run.tables.touched.chunks.extend(chunks.into_iter().map(|(_, chunk)| chunk));
             }
@@ -112,7 +118,8 @@ fn install(run: &mut Run<'_>, stamp: TimeNs, record: &ObjectRecord) {
     }
 }
 
-/// Returns the record's row with the links that the object has in this cell. A new or deleted object becomes unnamed.
+/// Returns the record's row with the links that the object has in this cell. An object that is new or was deleted here
+/// is marked as *unnamed*, until a later pass gives it a name.
 fn linked_row(tables: &mut Tables, inode: InodeId, record: &ObjectRecord, old: Option<InodeRow>) -> InodeRow {
     let mut row = record.row(tables.cell);
     for flag in [InodeFlags::LINKABLE, InodeFlags::JUNCTION, InodeFlags::PINNED] {
@@ -122,6 +129,7 @@ fn linked_row(tables: &mut Tables, inode: InodeId, record: &ObjectRecord, old: O
     let mut links = old.unwrap_or(InodeRow { nlink: 0, size: 0, parent: InodeId::from_raw(0), ..row });
     if old.is_none() {
         tables.counters.totals.inodes += 1;
+        // If the number lies in this cell's own range, the cell must not allocate it again.
         if tables.cells().own_inode(inode.count()).is_ok() {
             tables.counters.next_inode = tables.counters.next_inode.max(inode.count() + 1);
         }
@@ -157,9 +165,11 @@ fn set_xattrs(
     let names: BTreeSet<&Bytes> = old.iter().chain(xattrs.keys()).collect();
     let listed: usize = xattrs.keys().map(|name| name.len() + 1).sum();
     row.xattr_names = u32::try_from(listed).unwrap_or(u32::MAX);
-    names
-        .into_iter()
-        .fold(false, |any, name| set_row(tables, &key::xattr(inode, name), xattrs.get(name)) | any)
+    let mut is_changed = false;
+    for name in names {
+        is_changed |= set_row(tables, &key::xattr(inode, name), xattrs.get(name));
+    }
+    is_changed
 }
 
 /// Replaces the extents, keeping the chunks that hold the right bytes. Returns whether any changed.
@@ -184,6 +194,7 @@ fn set_extents(
             Some((_, row)) if (row.valid_length, &row.holes) == (extent.valid_length, &extent.holes) => {
                 continue;
             }
+            // The chunk has the right bytes, but is too long or has other holes.
             Some((chunk, mut row)) => {
                 run.tables.shared_chunks_mut().preserve_extent(row.position());
                 let end = extent.index.start() + u64::from(extent.valid_length);

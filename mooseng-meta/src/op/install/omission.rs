@@ -1,6 +1,7 @@
 //! Omitted files: a round leaves a file as it is if its data cannot be fetched, and installs the rest.
 //!
-//! Such a round is not acknowledged. The next one has the same base, and so brings the file again.
+//! The cell does not acknowledge such a round to its source. The next round is therefore a difference from the same
+//! snapshot, its *base*, and brings the file again.
 
 use bytes::Bytes;
 use mooseng_types::{CellId, InodeId};
@@ -35,13 +36,15 @@ impl Run<'_> {
 }
 
 fn named_row(tables: &Tables, source: CellId, inode: InodeId) -> Option<InodeRow> {
+    // An object's own record has the number 0.
     let Record::Object(object) = tables.row(&keys::object_record(source, inode.count(), 0))? else {
         return None;
     };
     Some(object.row(tables.cell)).filter(|row| row.nlink > 0)
 }
 
-/// Omits the file of an extent that an unpublished round wants.
+/// Omits the file of an extent. Does nothing if the round is already published, does not want the extent, or has
+/// omitted the file before.
 pub(crate) fn omit(tables: &mut Tables, source: CellId, (inode, index): Position, cause: OmitCause) {
     let Ok((installed, mut round)) = super::need_round(tables, source) else { return };
     if !matches!(round.phase, InboundPhase::Staging | InboundPhase::Staged)
@@ -75,7 +78,8 @@ pub(super) fn finish(run: &mut Run<'_>, base: Option<SourceCut>) {
         .put_source_row(run.source, &Source { installed: base, omitted, ..Source::default() });
 }
 
-/// Deletes the chunks that were staged for files which are gone since. Those of the omitted files stay.
+/// Deletes the staged chunks that this round does not want, such as those of files that are gone. Those of the omitted
+/// files stay for the next round.
 pub(super) fn prune(run: &mut Run<'_>) -> Progress {
     run.each(&stage::positions(run.source), |run, key, value| {
         let staged = stage::parse(key, value);

@@ -1,4 +1,6 @@
 //! Runs the passes of a round within the budget of one command.
+//!
+//! A *pass* visits a range of rows in key order. `round.resume` holds its position between commands.
 
 use bytes::Bytes;
 use mooseng_types::{CellId, FsError};
@@ -26,7 +28,8 @@ impl Run<'_> {
         self.budget = self.budget.saturating_sub(rows);
     }
 
-    /// Runs passes until the round has reached `end` or a pass is out of budget.
+    /// Runs passes until the round has reached `end` or a pass is out of budget. `work` continues the current pass, and
+    /// returns whether it is complete.
     pub(super) fn advance(
         &mut self,
         end: Pass,
@@ -39,7 +42,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Continues a pass over the rows with this prefix. `visit` may change no later row of them.
+    /// Continues a pass over the rows with this prefix. They are read ahead, so `visit` must not change those that
+    /// follow the visited one.
     pub(super) fn each(
         &mut self,
         prefix: &[u8],
@@ -58,6 +62,7 @@ impl Run<'_> {
                 }
                 self.spend(1);
                 visit(self, &key, &value)?;
+                // Appending a zero byte gives the next possible key.
                 key.push(0);
                 self.round.resume = key.into();
             }

@@ -10,10 +10,12 @@ use crate::op::trash;
 use crate::snapshot::{Record, TrashRecord};
 use crate::trash_row::TrashRow;
 
-/// Continues the pass over the objects: runs `install`, and then purges what the source has purged. A difference lists
-/// those objects, and a full round omits them.
+/// Continues the pass over the objects: runs `install`, and then purges what the source has purged. A round with a base
+/// lists each purged object as `Gone`. A full round just lacks it, so this cell's own trash (table `w`) is scanned
+/// instead.
 pub(super) fn purge_after(run: &mut Run<'_>, install: impl FnOnce(&mut Run<'_>) -> Progress) -> Progress {
-    // Both follow the staged objects in key order, so one position serves the whole pass.
+    // Either prefix sorts after the staged objects that `install` visits, so one position serves the whole pass. If the
+    // position has the prefix, `install` has finished.
     let prefix = if run.round.is_full() { b"w".to_vec() } else { key::install::trash(run.source) };
     if !run.round.resume.starts_with(&prefix) && !install(run)? {
         return Ok(false);
@@ -24,7 +26,8 @@ pub(super) fn purge_after(run: &mut Run<'_>, install: impl FnOnce(&mut Run<'_>) 
     run.each(&prefix, |run, key, value| {
         if run.round.is_full() {
             let inode = InodeId::from_raw(key::number_at(key, 1));
-            // After a failback, the source may never have had the file. An outdated directory could form a cycle.
+            // A cell is incomplete after a failback, and the source may then never have had the file, so it stays. A
+            // directory is purged all the same, because an outdated one could form a cycle.
             let is_kept = !run.tables.role.is_complete && run.tables.need_dir(inode).is_err();
             if !is_kept && !run.omits(inode) && staged(run, inode).is_none() {
                 trash::purge(run.tables, &[inode]);
@@ -37,7 +40,7 @@ pub(super) fn purge_after(run: &mut Run<'_>, install: impl FnOnce(&mut Run<'_>) 
     })
 }
 
-/// Moves an object without a name to the trash, if the source has it there. Returns whether it has.
+/// Moves an object without a name to the trash, if the source has it there. Returns whether it was moved.
 pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
     let Some(TrashRecord { parent, name, deleted, end, left_s, .. }) = staged(run, inode) else {
         return false;
@@ -46,6 +49,8 @@ pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
     if run.omits(inode) {
         return false;
     }
+    // `end` is by the source's clock. The expiry here is instead the remaining retention from now on, in steady time,
+    // and the row stores the difference.
     let due = run.tables.clock.steady(stamp).plus_ms((u64::from(left_s) + 1) * 1000);
     let offset_ns = end.raw().saturating_sub(due.raw());
     let parent = parent.in_cell(run.tables.cell);
@@ -57,6 +62,7 @@ pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
     true
 }
 
+/// Returns the round's record that the source has this object in its trash.
 fn staged(run: &Run<'_>, inode: InodeId) -> Option<TrashRecord> {
     match run.tables.row(&key::install::trashed(run.source, inode.count()))? {
         Record::Trashed(record) => Some(*record),

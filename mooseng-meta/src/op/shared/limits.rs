@@ -25,7 +25,8 @@ pub(crate) fn replaces_file(tables: &Tables, from: (InodeId, &FileName), to: (In
     })
 }
 
-/// Refuses to move an entry to a reserved name, or to move a large tree in one log entry.
+/// Refuses to move an entry to a conflict name. Before format version 20, one log entry must move all paths below a
+/// directory, so a large tree is refused too, with `EXDEV`.
 pub(crate) fn check_move(
     tables: &Tables,
     (parent, name): (InodeId, &FileName),
@@ -51,7 +52,7 @@ pub(crate) fn check_move(
     Ok(())
 }
 
-/// Refuses an ACL that does not fit into an entry.
+/// Refuses an ACL that does not fit into an entry, the replicated state of a path.
 pub(crate) fn check_acl(value: &[u8]) -> Result<(), FsError> {
     if value.len() > ACL_BYTES_MAX { Err(FsError::NoSpace) } else { Ok(()) }
 }

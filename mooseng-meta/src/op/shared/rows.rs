@@ -1,4 +1,5 @@
-//! Reads and writes paths. Every index is derived here.
+//! Reads and writes the rows of a shared directory's paths. Every index over them is derived here, including the
+//! *bindings* from inodes to their paths.
 
 use bytes::Bytes;
 use mooseng_types::InodeId;
@@ -13,7 +14,9 @@ use crate::tables::{PathTable, PathTableMut};
 struct Listed {
     conflict: bool,
     tombstone: bool,
+    /// The inodes do not yet have the names that the path's entry gives them.
     pending: bool,
+    /// The path is or was a directory, and can be looked up by its hash.
     hash: bool,
 }
 
@@ -165,7 +168,7 @@ impl PathTableMut<'_> {
         self.tables.rows.put(keys::KNOWN, known.encode().into());
     }
 
-    /// Takes the next dot, for a change in the entry that is being applied.
+    /// Takes the next dot, the unique id of a change, for the log entry that is being applied.
     pub(crate) fn next_change(&mut self) -> Change {
         let mut known = self.tables.path_table().known_vector();
         let dot = known.next_dot(Actor { cell: self.tables.cell, epoch: self.tables.context.epoch });

@@ -13,11 +13,12 @@ pub(super) fn add(tables: &mut Tables, key: &PathKey, inode: InodeId, conflict_n
     let Some(row) = tables.inode(inode) else { return };
     let mut path = tables.path_table().path_row(key);
     let named = path.files.iter().find(|file| file.conflict_name.is_none()).map(|file| file.inode);
-    if let Some(former) = path.directory.or(named).filter(|directory| *directory != inode)
+    if let Some(former) = path.directory.or(named).filter(|holder| *holder != inode)
         && conflict_name.is_none()
         && tables.path_table().moves_in_steps()
     {
-        // It has left with a renamed directory, and awaits its new path.
+        // The map still gives the path's own name to another inode. That one has moved away with a renamed directory,
+        // and awaits its new path.
         remove(tables, former);
         path = tables.path_table().path_row(key);
     }

@@ -1,4 +1,4 @@
-//! The visits of a clone.
+//! What a job that clones a tree does at each entry of its walk.
 
 use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::{FileKind, FileName, FsError, InodeFlags};
@@ -10,6 +10,7 @@ use crate::op::Place;
 use crate::tree_job::{Existing, Frame, FrameKind, Task};
 
 impl Walk<'_> {
+    /// Returns what the job does with a name that exists. A restore overwrites it.
     fn existing(&self) -> Existing {
         if let Task::Clone { existing, .. } = self.job.wanted.task { existing } else { Existing::Overwrite }
     }
@@ -33,8 +34,9 @@ impl Walk<'_> {
 
     /// Checks that a copy of this type may get a name in a frame's directory.
     pub(super) fn check_name(&self, frame: &Frame, name: &FileName, kind: FileKind) -> Result<(), FsError> {
-        let is_own = self.is_restore() || matches!(frame.kind, FrameKind::Staged | FrameKind::Created);
-        if !is_own {
+        // A restore, and a directory that the job has created itself, need no check of the permissions.
+        let skips_checks = self.is_restore() || matches!(frame.kind, FrameKind::Staged | FrameKind::Created);
+        if !skips_checks {
             let directory = self.tables.need_live_dir(frame.target)?;
             self.tables.trees().check_user(
                 &self.job.wanted.user,
@@ -67,7 +69,8 @@ impl Walk<'_> {
         actor.check_kind(row.kind, row.rdev)
     }
 
-    /// Fails if an object is in the way of a merge.
+    /// Fails if the entry cannot be read, or an object is in the way of its copy. Returns the frame to enter if the
+    /// entry is a directory that merges with an existing one.
     pub(super) fn check_merge(&mut self, frame: &Frame, entry: &Entry) -> Visited {
         self.check_readable(entry)?;
         let merged = self.merged(frame, entry)?;

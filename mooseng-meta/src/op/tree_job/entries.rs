@@ -34,7 +34,7 @@ impl Walk<'_> {
         self.count_entry(place.dir, dentry.kind, 1);
     }
 
-    /// Gives a free name to an object other than a directory, which has one.
+    /// Adds a hard link under a free name. The object has a name already, and is not a directory.
     pub(super) fn add_link(&mut self, place: Place<'_>, inode: InodeId) {
         let Some(mut row) = self.tables.inode(inode) else { return };
         self.spend(CHANGE_COST);

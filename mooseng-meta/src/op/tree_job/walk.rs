@@ -1,4 +1,7 @@
 //! One step of a job: it goes on with a depth-first walk until its budget is spent.
+//!
+//! The job's stack has a *frame* for each level of the walk. A job builds a new directory or large file, its *stage*,
+//! under a temporary name.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,6 +22,7 @@ const BUDGET: usize = 2048;
 /// The entries that are listed at a time, and what that costs.
 const LISTED_MAX: usize = 128;
 const LISTING_COST: usize = 16;
+/// Visiting an entry costs one more unit for this many directories above it.
 const LEVELS_PER_UNIT: usize = 16;
 /// What it costs to add or remove an object, a name or a chunk.
 pub(super) const CHANGE_COST: usize = 4;
@@ -28,7 +32,7 @@ const STAGE_PREFIX: &str = ".mooseng-";
 /// Why a step ends early.
 pub(super) enum Halt {
     Failed(FsError),
-    /// Sessions hold the credit that the next object needs.
+    /// Sessions hold, as credit, the room under this quota that the next object needs.
     AwaitsCredit(Account),
 }
 
@@ -59,6 +63,7 @@ pub(super) struct Walk<'a> {
     pub(super) tables: &'a mut Tables,
     pub(super) job: &'a mut Job,
     pub(super) stamp: TimeNs,
+    /// The number of chunks that this step has shared.
     pub(super) shared_chunks: u32,
     /// Whether directories of a restore's snapshot are in its tree.
     pub(super) in_snapshot: RefCell<BTreeMap<InodeId, bool>>,
@@ -147,7 +152,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Handles what has happened since the last step. A walk never goes on in a directory that has lost its place.
+    /// Handles what other commands have done since the last step. If a directory on the stack has been renamed or
+    /// removed, the walk does not go on in it.
     pub(super) fn resume(&mut self) {
         let Some(bottom) = self.job.stack.first().map(|frame| frame.target) else { return };
         let usable = if self.tables.cells().is_read_only() {
@@ -166,6 +172,7 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// Whether the object of the frame at this level still has the name under which the walk entered it.
     fn is_in_place(&self, level: usize) -> bool {
         let parent = &self.job.stack[level - 1];
         let frame = &self.job.stack[level];
@@ -189,7 +196,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Ends the work, and goes on with the cleaning up. Does nothing during that.
+    /// Ends the work and begins to clean up, unless the job is already doing so. The job fails with `error`, or with
+    /// `None` is cancelled.
     pub(super) fn stop(&mut self, error: Option<FsError>) {
         if matches!(self.job.phase, Phase::Discard | Phase::Forget | Phase::Ended) {
             return;
@@ -206,6 +214,7 @@ impl<'a> Walk<'a> {
         self.job.phase = Phase::Discard;
     }
 
+    /// Records why the job stops. The outcome is `Done` until then, so only the first reason counts.
     fn stop_here(&mut self, error: Option<FsError>) {
         if self.job.outcome == Outcome::Done {
             self.job.problem = error.map(|error| self.problem(error));
@@ -274,7 +283,7 @@ impl<'a> Walk<'a> {
             self.job.stack.pop();
         }
         for entry in entries {
-            // Quotas and covers are looked up in the directories above.
+            // A deep entry costs more, because its quotas and snapshots are looked up in the directories above.
             self.spend(1 + self.job.stack.len() / LEVELS_PER_UNIT);
             let previous = self.set_last(Some(entry.name.clone()));
             match self.visit(frame, &entry) {
@@ -293,6 +302,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
+    /// Sets the last visited entry of the innermost frame, and returns the previous one.
     fn set_last(&mut self, name: Option<FileName>) -> Option<FileName> {
         std::mem::replace(&mut self.job.stack.last_mut()?.last, name)
     }

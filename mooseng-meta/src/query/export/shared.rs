@@ -1,4 +1,7 @@
 //! Exports the round of a shared directory's member: its known vector, its changed entries, and then their objects.
+//!
+//! An *entry* is the replicated state of one path, and the *known vector* covers every change that the member's entries
+//! reflect (docs/design/shared-directories.md).
 
 use std::ops::ControlFlow::Continue;
 
@@ -22,7 +25,8 @@ impl Export<'_> {
     pub(super) fn entries(&mut self, from: &[u8]) -> Flow {
         self.each_listed(keys::PATHS, from, |export, key, value| {
             export.stop_if_full(|| ExportCursor([&[ENTRIES], key].concat()))?;
-            // A row is deleted only when all members know what it said.
+            // A changed key without a value is a deleted row. That happens only once all members know what it said, so
+            // the round skips it.
             let Some((path, value)) = keys::parse_path(key).zip(value) else {
                 export.spend(SKIP_BYTES);
                 return Continue(());
@@ -33,6 +37,7 @@ impl Export<'_> {
             export.push(Record::Entry(Box::new(EntryRecord { key: path, entry: row.entry, objects })));
             Continue(())
         })?;
+        // The objects follow, from the first part of the first one.
         self.all(InodeId::from_raw(0), (HEAD, &[]))
     }
 }

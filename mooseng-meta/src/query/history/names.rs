@@ -25,7 +25,9 @@ pub(super) struct Unfinished;
 /// A pass over a directory, which wraps around at its end.
 #[derive(Debug)]
 struct Search {
+    /// The key at which the search continues; empty for the start of the directory.
     from: Vec<u8>,
+    /// The rows that the search may still read before it gives up.
     rows_left: u64,
 }
 
@@ -47,7 +49,8 @@ impl NameCache {
         self.rows_left = ROWS_MAX;
     }
 
-    /// Returns an object's name in a directory, if it has one. It may be the `likely` one.
+    /// Returns an object's name in a directory, if it has one. The `likely` name and the cached one are tried before a
+    /// search.
     pub(super) fn find(
         &mut self,
         tables: &Tables,
@@ -89,6 +92,7 @@ impl NameCache {
         search: &mut Search,
         object: InodeId,
     ) -> Option<FileName> {
+        // A scan that reaches the end of the directory leaves `search.from` empty, so the search wraps around.
         let from = std::mem::take(&mut search.from);
         let mut found = None;
         let mut rows = 0;
