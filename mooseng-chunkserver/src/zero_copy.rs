@@ -33,9 +33,10 @@ pub(crate) fn send_file(
         match file.fd().map_or(Ok(None), |fd| socket.send_file(fd, at, rest)) {
             Ok(Some(0)) => return Err(SendError::File(io::ErrorKind::UnexpectedEof.into())),
             Ok(Some(more)) => sent += more,
+            // This file or socket does not support zero-copy.
             Ok(None) => return copy(socket, file, at, rest),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if is_of_socket(&error) => return Err(refused(error)),
+            Err(error) if is_of_socket(&error) => return Err(socket_error(error)),
             Err(error) => return Err(SendError::File(error)),
         }
     }
@@ -49,14 +50,14 @@ fn copy(socket: &Socket, file: &dyn DiskFile, offset: u64, length: usize) -> Res
     while sent < length {
         buffer.truncate(length - sent);
         file.read_exact_at(&mut buffer, offset + sent as u64).map_err(SendError::File)?;
-        socket.write_all(&buffer).map_err(refused)?;
+        socket.write_all(&buffer).map_err(socket_error)?;
         sent += buffer.len();
     }
     Ok(())
 }
 
-/// Classifies a socket error.
-fn refused(error: io::Error) -> SendError {
+/// Wraps an error of the socket. An expired send timeout arrives as `WouldBlock`.
+fn socket_error(error: io::Error) -> SendError {
     match error.kind() {
         io::ErrorKind::WouldBlock => SendError::Socket(io::ErrorKind::TimedOut.into()),
         _ => SendError::Socket(error),

@@ -16,7 +16,9 @@ use crate::placement;
 pub(crate) struct Relocation {
     pub(super) chunk: Arc<Chunk>,
     version: ChunkVersion,
+    /// The copy's change counter, which reveals a write during the move.
     changes: u64,
+    /// When the quarantine of the old copy ends.
     pub(super) until_unix_s: u64,
 }
 

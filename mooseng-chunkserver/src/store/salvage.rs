@@ -25,7 +25,8 @@ impl Store {
     /// The damaged replica of `replica` that can be read block by block, unless this server has a good one.
     pub(crate) fn salvageable(&self, replica: ReplicaId) -> Option<Salvageable> {
         let (_, damaged_copy) = self.find_salvageable(replica)?;
-        self.find(replica).is_none_or(|chunk| chunk.published().is_none()).then_some(damaged_copy)
+        let has_good_copy = self.find(replica).is_some_and(|chunk| chunk.published().is_some());
+        if has_good_copy { None } else { Some(damaged_copy) }
     }
 
     /// All such replicas, for a full report.
@@ -54,7 +55,7 @@ impl Store {
             .check_range(replica)
             .and_then(|()| request.check_version(replica, damaged_copy.version))
             .ok()?;
-        let (is_new, why) = match read_blocks(disk, replica, &damaged_copy, request, buffers) {
+        let (is_new_damage, why) = match read_blocks(disk, replica, &damaged_copy, request, buffers) {
             Ok(Ok(result)) => return Some(Ok(result)),
             Ok(Err(block)) => {
                 let why = format!("block {block} does not match its checksum");
@@ -65,7 +66,8 @@ impl Store {
             }
             Err(error) => return Some(Err(disk.classify_staging_error(replica, error))),
         };
-        // Under the lock, so that the event cannot follow the report of a repaired replica.
+        // The event `Lost` is recorded under the chunk's lock. Otherwise it could follow the report of a repaired
+        // replica, and the masters would count that one as lost.
         let state = chunk.lock();
         if state.phase != Phase::Broken {
             return Some(Err(StoreError::Busy {
@@ -73,7 +75,7 @@ impl Store {
                 why: "the damaged replica has just been replaced",
             }));
         }
-        if is_new {
+        if is_new_damage {
             disk.events.record(replica, CopyEvent::Lost);
         }
         Some(Err(StoreError::Broken { part: replica, why }))

@@ -1,5 +1,8 @@
 //! The sidecar format: identity and state in one sector, block checksums in a separate page.
 //! `docs/formats/chunk-file.md` gives the layout and rationale.
+//!
+//! The header also stores the *origin* from the token that created the copy, or 0 for none. An origin distinguishes two
+//! uncommitted chunks that got the same id around a restore of the masters.
 
 use mooseng_protocol::pb::ShardEncoding;
 use mooseng_types::{BLOCKS_PER_CHUNK, ChunkId, ChunkVersion, ClusterId, ReplicaId};
@@ -19,6 +22,7 @@ const FORMAT_SHARD: u16 = 2;
 const DIRTY: u16 = 1;
 const INTERRUPTED: u16 = 2;
 const IN_DOUBT: u16 = 4;
+/// A further flag, in the low byte of the same field as the three above.
 const SEALED: u8 = 8;
 const ORIGIN_AT: usize = 52;
 const ENCODING_AT: usize = 56;
@@ -53,7 +57,8 @@ pub(crate) struct HeaderFlags {
     pub(crate) in_doubt: bool,
 }
 
-/// Marks an encoded header: the lease of its version may write no more.
+/// Sets the flag `SEALED` in an encoded header. The write lease of the header's version may then no longer write to the
+/// copy.
 pub(super) fn seal(sector: &mut [u8; HEADER_SIZE]) {
     sector[10] |= SEALED;
     let crc = crc32c::crc32c(&sector[..CRC_AT]);
@@ -99,7 +104,8 @@ impl Header {
         self.encode_fetched(origin, ShardEncoding::default())
     }
 
-    /// Also stores how a shard was made. A committed shard never changes, so no later header has to keep that.
+    /// Encodes the sector with the origin, and with the parameters of the erasure code that produced a shard. The other
+    /// encoders need not preserve those parameters, because a committed shard never changes.
     pub(super) fn encode_fetched(&self, origin: u32, encoding: ShardEncoding) -> [u8; HEADER_SIZE] {
         let mut out = [0; HEADER_SIZE];
         out[0..8].copy_from_slice(MAGIC);
@@ -133,10 +139,10 @@ impl Header {
             return Err(BadSidecar::Torn);
         }
         let chunk = ChunkId::from_raw(u64::from(word(16)) | u64::from(word(20)) << 32);
-        let named = || u8::try_from(word(12)).ok().and_then(|index| ReplicaId::new(chunk, index));
+        let replica = || u8::try_from(word(12)).ok().and_then(|index| ReplicaId::new(chunk, index));
         let part = match half(8) {
-            FORMAT_FULL => named().filter(|part| part.is_full_copy()),
-            FORMAT_SHARD => named().filter(|part| !part.is_full_copy()),
+            FORMAT_FULL => replica().filter(|part| part.is_full_copy()),
+            FORMAT_SHARD => replica().filter(|part| !part.is_full_copy()),
             unknown => return Err(BadSidecar::Format(unknown)),
         };
         let part = part.ok_or(BadSidecar::Part { format: half(8), part: word(12) })?;

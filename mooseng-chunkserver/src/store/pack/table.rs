@@ -1,4 +1,7 @@
 //! The in-memory state of a disk's containers: where each copy is, and how much of each container is in use.
+//!
+//! A container stores each copy as a *record*, numbered by its *slot*. A record is *live* until it is deleted or
+//! replaced. The bytes that no live record needs are the container's *waste*.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -48,8 +51,9 @@ pub(super) struct Container {
     pub(super) name: Name,
     /// The length of the file.
     pub(super) length: u64,
+    /// The slots of its deleted records.
     pub(super) deleted: Bitmap,
-    /// The footprint of its live records.
+    /// The bytes that its live records take, with their receipts and index entries.
     pub(super) live_bytes: u64,
     /// The chunks that have or had a record in it.
     chunks: Vec<ChunkId>,
@@ -71,6 +75,7 @@ pub(super) struct Table {
     containers: BTreeMap<u32, Container>,
     /// Open containers, the most recently used first.
     files: VecDeque<(u32, Arc<dyn DiskFile>)>,
+    /// Whether the disk is out of service, so that no file may be cached or handed out.
     closed: bool,
     pub(super) compacted_bytes: u64,
 }
@@ -94,6 +99,7 @@ impl Table {
         });
         let mut entries: Vec<_> = live.collect();
         entries.sort_unstable_by_key(|entry| entry.slot);
+        // `chunks` lists a chunk once for each record that it has had in this container.
         entries.dedup();
         entries
     }
@@ -153,7 +159,8 @@ impl Table {
             self.places.insert(Place { chunk, container: number, version, length, offset, slot });
             if let Some(container) = self.containers.get_mut(&number) {
                 container.live_bytes += entry.footprint();
-                // Doubling would leave up to half of a full container's list unused.
+                // The list grows in small steps, because the doubling of `push` would leave up to half of it unused
+                // once the container is full.
                 if container.chunks.len() == container.chunks.capacity() {
                     container.chunks.reserve_exact(entries.len().max(container.chunks.len() / 8));
                 }
@@ -190,6 +197,7 @@ impl Table {
         }
     }
 
+    /// Returns a container's file if it is in the cache, and marks it as the most recently used.
     pub(super) fn cached_file(&mut self, number: u32) -> io::Result<Option<Arc<dyn DiskFile>>> {
         if self.closed {
             return Err(io::Error::other("the disk is out of service"));
@@ -200,7 +208,7 @@ impl Table {
     }
 
     pub(super) fn cache_file(&mut self, number: u32, file: &Arc<dyn DiskFile>) {
-        // A descriptor of a removed container would keep its space allocated.
+        // A container that was removed meanwhile is not cached: its descriptor would keep its space allocated.
         if let Some(container) = self.containers.get_mut(&number)
             && !self.closed
         {
@@ -225,7 +233,7 @@ impl Validate for Table {
             invariant!(self.containers.contains_key(&place.container), "{} has no container", place.chunk);
             *live_bytes.entry(place.container).or_default() += place.entry().footprint();
         }
-        // A container is deleted when its count reaches zero.
+        // A container is deleted when its `live_bytes` reach zero, so a count that is too low would lose data.
         for (number, container) in &self.containers {
             let counted = live_bytes.get(number).copied().unwrap_or(0);
             invariant!(container.live_bytes == counted, "container {number} miscounts its records");

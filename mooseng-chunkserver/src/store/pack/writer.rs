@@ -1,4 +1,4 @@
-//! The state that changes share, and the writes and syncs that they are made of.
+//! The state that all changes of a disk's containers share, and the writes and syncs that those changes are made of.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,7 +28,7 @@ pub(super) struct Writer {
     pub(super) has_directory: bool,
     /// Containers with deletions that are not durable yet.
     pub(super) unsaved: BTreeSet<u32>,
-    /// Why no change is allowed.
+    /// Why no further change is allowed; `None` while the writer runs.
     stopped: Option<String>,
 }
 
@@ -52,7 +52,8 @@ impl Writer {
     /// Passes on the result of a sync. A failure stops all changes, because the next sync may falsely succeed.
     pub(super) fn synced(&mut self, result: io::Result<()>) -> io::Result<()> {
         let Err(error) = result else { return Ok(()) };
-        // The sync has not started if there was no descriptor for the directory.
+        // The sync of a directory has to open it first. Without a free descriptor, no sync has started, so the writer
+        // can go on.
         if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
             return Err(error);
         }
@@ -83,8 +84,8 @@ impl Writer {
         }
     }
 
-    /// Durably overwrites a container's head. The second copy follows the sync, so equal copies prove at startup that
-    /// the first is durable.
+    /// Durably overwrites a container's head, which holds its deletion bitmap and is stored twice. The second head is
+    /// written only after the first is synced, so two equal heads prove at startup that the first is durable.
     pub(super) fn write_head(&mut self, file: &dyn DiskFile, head: &[u8]) -> io::Result<()> {
         file.write_all_at(head, 0)?;
         self.synced(file.sync_data())?;

@@ -1,7 +1,7 @@
 //! Bundles: files in the quarantine that each hold a batch of packed copies with one expiry time.
 //!
-//! A bundle gets its name when it is complete and durable, and the records are deleted after that. A crash in between
-//! leaves a copy both in use and in quarantine. `docs/formats/chunk-file.md` gives the layout.
+//! A bundle gets its name when it is complete and durable, and only then are its copies deleted from their containers.
+//! A crash in between leaves a copy both in use and in quarantine. `docs/formats/chunk-file.md` gives the layout.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -57,7 +57,8 @@ impl State {
         self.remove(name);
         self.bytes += data_bytes(&copies);
         self.copies += copies.len() as u64;
-        self.last_number = self.last_number.max(name.1);
+        let (_, number) = name;
+        self.last_number = self.last_number.max(number);
         self.bundles.insert(name, copies);
     }
 
@@ -98,12 +99,16 @@ impl Bundles {
         self.state.lock().bundles.last_key_value().map(|((until, _), _)| *until)
     }
 
-    /// Passes the copies of each bundle from the chunk `from` on to `visit`, with their lengths, until it returns
-    /// `false` for that bundle.
+    /// Passes the copies of each bundle to `visit`, with their lengths, starting at the chunk `from`. If `visit`
+    /// returns `false`, the rest of that bundle is skipped, and the next bundle follows.
     pub(super) fn visit(&self, from: ChunkId, mut visit: impl FnMut(QuarantineEntry, u64) -> bool) {
         for ((until, _), copies) in &self.state.lock().bundles {
             let later = &copies[copies.partition_point(|copy| copy.chunk < from)..];
-            later.iter().all(|copy| visit(entry_of(*until, copy), copy.length.into()));
+            for copy in later {
+                if !visit(entry_of(*until, copy), copy.length.into()) {
+                    break;
+                }
+            }
         }
     }
 
@@ -137,7 +142,7 @@ impl Bundles {
         let _files = self.files.lock();
         let state = self.state.lock();
         let names: Vec<_> =
-            state.bundles.range(..=(now_unix_s, u64::MAX)).take(max).map(|bundle| *bundle.0).collect();
+            state.bundles.range(..=(now_unix_s, u64::MAX)).take(max).map(|(name, _)| *name).collect();
         drop(state);
         self.delete(&names)
     }
@@ -178,6 +183,7 @@ impl Bundles {
         })
     }
 
+    /// Durably deletes bundles, and returns the number of their copies.
     fn delete(&self, names: &[Name]) -> io::Result<usize> {
         let mut deleted = 0;
         for name in names {
@@ -228,6 +234,7 @@ impl Bundles {
         let invalid = || io::Error::new(io::ErrorKind::InvalidData, "its list of copies is invalid");
         let mut bytes = vec![0; HEADER_SIZE];
         file.read_exact_at(&mut bytes, 0)?;
+        // The count follows the magic and the format. The comparison with a new header checks all other fields.
         let count = (&bytes[12..]).get_u32_le() as usize;
         if count > COPIES_MAX || bytes != self.header(count) {
             return Err(invalid());
@@ -266,11 +273,13 @@ impl Bundles {
     }
 }
 
+/// Where the first copy's checksums and data begin: after the header, the list of copies and the CRC of both.
 fn bodies_offset(count: usize) -> usize {
     HEADER_SIZE + count * ENTRY_SIZE + 4
 }
 
-/// Reads the numbers in a file name, which need not be canonical.
+/// Reads the numbers in a file name of the form `UNTIL.NUMBER.EXTENSION`. It accepts any extension and spellings such
+/// as `007`, so the caller must compare the whole path.
 fn parse(path: &Path) -> Option<Name> {
     let (until, number) = path.file_stem()?.to_str()?.split_once('.')?;
     Some((until.parse().ok()?, number.parse().ok()?))

@@ -1,4 +1,5 @@
-//! Lists a disk's packed copies at startup, and resolves copies that are both a record and files.
+//! Lists a disk's packed copies at startup, and resolves copies that exist in two forms: as a *record* in a
+//! container, and as *files* of their own (data and sidecar).
 //!
 //! Both exist after a crash during an unpacking or a fetch, or if a power cut has undone the deletion of the files. The
 //! higher version wins. With the same version the files win, because only they can have changed.
@@ -20,7 +21,8 @@ pub(super) fn packed_version(disk: &ChunkDisk, replica: ReplicaId) -> Option<Chu
     Some(disk.packs.get()?.get(replica.chunk())?.version)
 }
 
-/// Removes the loser of each pair from the disk and from `found`.
+/// Keeps one form of each copy in `found` that also has a record. Outdated files are moved aside and dropped from
+/// `found`; an outdated record is deleted.
 pub(super) fn resolve_pairs(disk: &ChunkDisk, found: &mut Vec<ScannedCopy>) -> io::Result<()> {
     let Some(packs) = disk.packs.get() else { return Ok(()) };
     let mut outdated = Vec::new();
