@@ -11,7 +11,8 @@ pub(crate) trait Accounts {
     fn group(&mut self, name: &str) -> Option<u32>;
 }
 
-/// Asks `getent`, so that a static binary also finds the users of LDAP and the like. Without it, reads the files.
+/// Asks `getent`, so that a static binary also finds the users of LDAP and the like. Without that program, it reads
+/// the files in `/etc`. The map caches the numeric fields of each entry, by database and key.
 #[derive(Debug, Default)]
 pub(crate) struct System(BTreeMap<(&'static str, String), Option<Vec<u32>>>);
 
@@ -22,6 +23,7 @@ pub(crate) fn find(database: &str, key: &str) -> Option<Vec<String>> {
         Err(_) => std::fs::read_to_string(format!("/etc/{database}")).ok()?,
     };
     let mut entries = text.lines().map(|line| line.split(':').map(str::to_owned).collect::<Vec<_>>());
+    // In both `passwd` and `group`, an entry begins with `name:password:id`.
     entries.find(|entry| entry.len() > 2 && (entry[0].eq_ignore_ascii_case(key) || entry[2] == key))
 }
 

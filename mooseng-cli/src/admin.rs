@@ -96,8 +96,12 @@ pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
         masters = masters.with_admin_remedy(&credentials::admin_remedy(target));
     }
     let is_installed = target.master.is_empty() && target.data.is_none();
-    if is_installed && known_masters::extend(&mut masters.addresses, Machine::this().remembered()) {
-        masters.prefer_responding();
+    if is_installed {
+        // This machine may have learned of masters that its configuration lacks. Some addresses may then be outdated.
+        let has_grown = known_masters::extend(&mut masters.addresses, Machine::this().remembered());
+        if has_grown {
+            masters.prefer_responding();
+        }
     }
     Ok(masters.over(match target.transport {
         Transport::Frames => mooseng_admin::Transport::Frames,

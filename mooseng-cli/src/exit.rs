@@ -93,19 +93,22 @@ pub(crate) fn parse<T: clap::FromArgMatches>(
         matches.and_then(|matches| T::from_arg_matches(&matches).map_err(|error| error.format(&mut command)));
     parsed.map_err(|error| {
         let whole = error.to_string();
-        let has_lines = args.iter().any(|word| word.as_encoded_bytes().contains(&b'\n'));
-        let text = if has_lines { excerpt::message(&whole) } else { excerpt::lines(&whole) };
+        // The error quotes the arguments, so overlong lines are shortened. If an argument has a newline, the whole
+        // error becomes one line.
+        let has_newline = args.iter().any(|word| word.as_encoded_bytes().contains(&b'\n'));
+        let text = if has_newline { excerpt::message(&whole) } else { excerpt::lines(&whole) };
         if error.use_stderr() && text != whole {
             output::note(text.trim_start_matches("error: ").trim_end());
         } else {
             // The reader may have closed the pipe.
             drop(error.print());
         }
+        // clap also returns the help and the version as errors, but prints them to standard output.
         if !error.use_stderr() {
             return Exit::Done.into();
         }
-        let first: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
-        report(first.join(" ").trim_start_matches("error: "), Exit::Usage)
+        let first_paragraph: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
+        report(first_paragraph.join(" ").trim_start_matches("error: "), Exit::Usage)
     })
 }
 

@@ -14,6 +14,7 @@ use crate::output::{self, Progress};
 pub(crate) fn flag() -> io::Result<Arc<AtomicBool>> {
     let is_interrupted = Arc::default();
     for signal in [SIGHUP, SIGINT, SIGTERM] {
+        // The handlers run in this order, so the first signal finds the flag unset and does not end the process.
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&is_interrupted))?;
         signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;
     }

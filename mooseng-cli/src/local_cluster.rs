@@ -40,7 +40,8 @@ pub(crate) fn select(target: &mut Target, paths: &[PathBuf]) {
 
 /// Looks for the cluster on behalf of a command that acts on `paths`.
 pub(crate) fn search(paths: &[PathBuf]) -> Search {
-    // This comes first, because the working directory may be on a mount that does not answer.
+    // A machine that is set up uses its own cluster. This is checked first, because the working directory may be on a
+    // mount that does not answer.
     if Machine::this().is_set_up() {
         return Search::Absent;
     }
@@ -91,7 +92,8 @@ fn foreign_mount(data: &Path, path: &Path) -> Option<PathBuf> {
 fn serves(data: &Path, source: &str) -> bool {
     let Ok(Some(layout)) = Layout::load(data) else { return false };
     let addresses = source.split_once(":/").map_or(source, |(addresses, _)| addresses);
-    // All clusters of `up` have the same default addresses, so those identify only one that runs.
+    // All clusters of `up` have the same default addresses. A matching address therefore proves nothing unless this
+    // cluster's master is the one that runs.
     layout.masters.iter().any(|master| {
         addresses.split(',').any(|address| address == master.address) && is_running(data, &master.name)
     })

@@ -26,7 +26,7 @@ pub(crate) struct Tool {
     /// As for `getopt(3)`.
     options: &'static str,
     usage: &'static str,
-    /// An error is one of the whole call. Those of single paths go to standard output.
+    /// Runs the tool. It returns only an error of the whole call, and prints those of single paths to standard output.
     act: fn(&Call<'_>) -> Result<ExitCode>,
 }
 
@@ -70,7 +70,8 @@ pub(crate) fn named(args: &[OsString]) -> Option<&'static Tool> {
     ALL.iter().find(|tool| name == tool.name)
 }
 
-/// Only the environment can select a cluster or a key.
+/// Returns the global options. These tools have no flags for a cluster or a key, so an empty command line is parsed,
+/// which leaves the values from the environment.
 pub(crate) fn target() -> Result<Target> {
     let matches = Target::augment_args(clap::Command::new("mfs")).try_get_matches_from(["mfs"])?;
     Ok(Target::from_arg_matches(&matches)?)

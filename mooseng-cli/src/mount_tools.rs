@@ -139,8 +139,10 @@ fn unmount(args: &Umount) -> Result<(), ControlError> {
     };
     let is_mounted = mooseng_client::mount_source(path).is_some();
     match error {
+        // The daemon had died, and its mount is gone anyway.
         ControlError::Disconnected if !is_mounted => {}
-        // Root cannot open another user's mount, and a daemon of an earlier release cannot sync.
+        // The sync is impossible, so a plain unmount follows: root cannot open another user's mount, and a daemon of an
+        // earlier release cannot sync.
         ControlError::Io(_) | ControlError::Unsupported if is_mounted => {
             mooseng_client::unmount_unsynced(path, UnmountMode::default())?;
         }

@@ -35,6 +35,7 @@ pub(crate) fn line(text: &str) {
 /// Whether standard output is a pipe without a reader, as after `| head`.
 pub(crate) fn is_closed() -> bool {
     let stdout = std::io::stdout();
+    // With no events requested, `poll` reports only an error or a hang-up.
     let mut watched = [PollFd::from_borrowed_fd(stdout.as_fd(), PollFlags::empty())];
     poll(&mut watched, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
@@ -117,6 +118,7 @@ pub(crate) fn table_with_optional(head: &[&str], optional: &str, mut rows: Vec<V
 /// Formats a size: 1.5 GiB.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+    // The index of the unit is the position of the highest bit, divided by the 10 bits of a factor of 1024.
     let unit = (u64::BITS - 1 - count.max(1).leading_zeros()) as usize / 10;
     let unit = unit.min(UNITS.len() - 1);
     let tenths = (u128::from(count) * 10) >> (10 * unit);

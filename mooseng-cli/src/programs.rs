@@ -18,7 +18,8 @@ pub(crate) struct Program {
     command: fn() -> clap::Command,
 }
 
-/// The mount table has the type `fuse.mooseng`, by which `mount(8)` and `umount(8)` look for a mounted system's helper.
+/// The helpers have a second name, because the mount table shows the type `fuse.mooseng`. For a file system that is
+/// mounted, `mount(8)` and `umount(8)` look for the helper of that type.
 static ALL: [Program; 5] = [
     Program { names: &["mooseng-master"], run: mooseng_master::run, command: mooseng_master::command },
     Program {

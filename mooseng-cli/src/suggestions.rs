@@ -105,6 +105,7 @@ fn check(command: &str, form: Form) -> Result<(), String> {
         ErrorKind::MissingRequiredArgument
         | ErrorKind::MissingSubcommand
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => true,
+        // clap reports an option without its value as one with an empty, invalid value.
         ErrorKind::InvalidValue => {
             error.get(ContextKind::InvalidValue) == Some(&ContextValue::String(String::new()))
         }
@@ -134,9 +135,8 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     for entry in fs::read_dir(directory).into_iter().flatten() {
         let path = entry.unwrap().path();
         let stem = path.file_stem().unwrap();
-        if stem == "tests" && path.extension().is_none_or(|extension| extension == "rs")
-            || stem == "suggestions"
-        {
+        let is_test = stem == "tests" && path.extension().is_none_or(|extension| extension == "rs");
+        if is_test || stem == "suggestions" {
             continue;
         }
         if path.is_dir() {

@@ -47,7 +47,7 @@ fn split_number(text: &str) -> (&str, &str) {
 }
 
 fn find<T: Copy>(table: &[(&[&str], T)], word: &str) -> Option<T> {
-    table.iter().find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(word))).map(|row| row.1)
+    table.iter().find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(word))).map(|(_, value)| *value)
 }
 
 /// Parses a whole number with an optional factor.
@@ -61,6 +61,7 @@ pub(crate) fn count<T: TryFrom<u128>>(text: &str) -> Result<T> {
     let digits = [whole, fraction].concat();
     ensure!(!digits.is_empty() && !fraction.contains('.'), FORM);
     ensure!(factor > 1 || !number.contains('.'), "a point needs a factor: write 1500, 1_500 or 1.5k");
+    // The arithmetic stays in integers: `1.5k` is 15 * 1000 / 10.
     let scaled = digits.parse::<u128>().ok().and_then(|digits| digits.checked_mul(factor));
     let divisor = u32::try_from(fraction.len()).ok().and_then(|places| 10_u128.checked_pow(places));
     let (scaled, divisor) = scaled.zip(divisor).context("the number is too large")?;
@@ -86,15 +87,17 @@ pub(crate) fn period(text: &str) -> Result<Duration> {
     let text = find(&PERIODS, text.trim()).unwrap_or(text);
     let mut total = Duration::ZERO;
     let mut rest = text;
+    // `time::parse` knows no years or months, so those are taken from the front first.
     for (names, days) in LONG_UNITS {
         let (number, after) = split_number(rest);
         let (unit, after) = after.split_at(after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len()));
-        if find(&[(names, ())], unit).is_some() {
+        if names.iter().any(|name| name.eq_ignore_ascii_case(unit)) {
             let part = time::parse(&format!("{number}d")).map_err(|_| period_error(text))?;
             total = total.saturating_add(part.saturating_mul(days));
             rest = after.trim();
         }
     }
+    // An empty text is parsed too, so that it fails.
     if !rest.is_empty() || text.is_empty() {
         total = total.saturating_add(time::parse(rest).map_err(|_| period_error(rest))?);
     }

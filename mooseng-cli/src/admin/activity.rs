@@ -22,7 +22,7 @@ pub(crate) struct Session {
     /// active, disconnected or lapsed.
     pub(crate) state: String,
     pub(crate) idle_ms: u64,
-    /// Its requests to the leader; `None` if that is of an earlier release.
+    /// The rate of its requests to the leader; `None` if the leader runs an earlier release.
     pub(crate) operations_per_s: Option<f64>,
     /// `None` until it has reported them to this leader.
     pub(crate) open_files: Option<u64>,
@@ -88,10 +88,12 @@ impl From<pb::ClusterEvent> for Event {
     }
 }
 
-/// Calls the leader with a request that masters of earlier releases do not know.
+/// Calls the leader with a request that masters of earlier releases do not know. Their refusal becomes the advice to
+/// upgrade them.
 pub(crate) fn call_recent<R: Rpc>(masters: &Masters, request: &R) -> anyhow::Result<R::Reply> {
     call_leader(masters, request).map_err(|error| {
-        // Those releases allow no role to send an unknown request.
+        // Those releases answer an unknown request with `Forbidden`. If this release allows the caller's role to send
+        // the request, the role is not the cause.
         match error.downcast_ref() {
             Some(mooseng_admin::Error::Call(CallError::Forbidden { role, .. }))
                 if R::SENDERS.contains(role) =>

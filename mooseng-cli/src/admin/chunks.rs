@@ -16,7 +16,7 @@ pub(crate) struct ChunkHealth {
     pub(crate) todo: u64,
     /// Whether the leader has examined every chunk.
     pub(crate) complete: bool,
-    /// Chunks that have changed since and are re-examined within seconds.
+    /// Chunks that have changed since the leader examined them. It examines them again within seconds.
     pub(crate) marked: u64,
     /// Entries in `lost+found`.
     pub(crate) lost_and_found: u64,

@@ -10,7 +10,7 @@ use crate::{Target, layout};
 /// A client's configuration file, and the keys that override it.
 #[derive(Debug)]
 pub(crate) struct ClientSetup {
-    /// `None` stands for this machine's.
+    /// `None` stands for the default configuration file of this machine.
     pub(crate) config: Option<PathBuf>,
     pub(crate) settings: Vec<(String, String)>,
 }
@@ -25,7 +25,7 @@ impl ClientSetup {
         } else if let (Some(data), None) = (&target.data, &config) {
             set("masters", super::known_masters(target)?.join(","));
             set("client_key_file", data.join(layout::CLIENT_KEY).display().to_string());
-            // This machine's configuration may be that of another cluster.
+            // This machine's configuration may be that of another cluster, so an empty file replaces it.
             config = Some("/dev/null".into());
         }
         if let Some(file) = target.cert_file.as_ref().filter(|file| !is_for_administrator(file)) {
@@ -35,7 +35,8 @@ impl ClientSetup {
     }
 }
 
-/// Whether the file holds the certificate for the other commands, which the environment may name.
+/// Whether the file holds an administrator's certificate. The environment may name one for the administrative commands,
+/// and a client must not use it.
 pub(crate) fn is_for_administrator(path: &Path) -> bool {
     let identity = IdentityFile::load(path).ok().flatten().and_then(|file| Identity::of(&file.chain).ok());
     identity.is_some_and(|identity| identity.subject.role == Role::Admin)

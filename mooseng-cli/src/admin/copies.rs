@@ -23,6 +23,7 @@ pub(crate) struct Chunk {
     pub(crate) wanted: u32,
     pub(crate) live: u32,
     pub(crate) version: u32,
+    /// Whether a client holds a write lease on it.
     pub(crate) leased: bool,
     pub(crate) conditions: Vec<&'static str>,
     /// The number of data shards; 0 unless the chunk is erasure-coded.
@@ -45,6 +46,7 @@ pub(crate) struct Copy {
     pub(crate) state: String,
     pub(crate) version: u32,
     pub(crate) verified: bool,
+    /// Whether the chunk's metadata lists this copy.
     pub(crate) counted: bool,
 }
 
@@ -76,7 +78,8 @@ impl Chunk {
         }
     }
 
-    /// Whether the chunk is fully readable and meets its goal. An uncommitted chunk has no content yet.
+    /// Whether the chunk is fully readable and meets its goal. A chunk of version 0 is uncommitted, so it has no
+    /// content to lose and counts as healthy.
     pub(crate) fn is_healthy(&self) -> bool {
         let harmless = |name: &&str| ["overgoal", "misplaced"].contains(name);
         self.version == 0 || self.conditions.iter().all(harmless)
@@ -128,11 +131,11 @@ pub(crate) fn chunks(
         progress.update(listed, None);
         batch.extend(reply.chunks.into_iter().map(|chunk| Chunk::new(chunk, &servers)));
         if reply.end || batch.len() >= BATCH {
-            let mut full = std::mem::take(&mut batch);
+            let mut ready = std::mem::take(&mut batch);
             if named {
-                name(masters, &mut full);
+                name(masters, &mut ready);
             }
-            show(full)?;
+            show(ready)?;
         }
         if reply.end {
             return Ok(());

@@ -35,7 +35,8 @@ pub(crate) fn disk_state(status: &pb::DiskStatus) -> &'static str {
 /// How a disk works. A figure is `None` if its server's release does not report it.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct DiskHealth {
-    /// Of a disk in service: slow; hung; out-of-inodes, refuses-writes or full; containers-skipped.
+    /// Any of `slow`, `hung` and `containers-skipped`, and at most one of `out-of-inodes`, `refuses-writes` and `full`.
+    /// It is empty for a failed disk.
     pub(crate) problems: Vec<&'static str>,
     pub(crate) read_bytes_per_s: Option<u64>,
     pub(crate) written_bytes_per_s: Option<u64>,

@@ -16,19 +16,20 @@ const INODES_MAX: usize = 200;
 /// How long a page waits for the paths, which are only a convenience.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The end of a message at which a number is expected. A name in the middle may look like a number.
+/// The end of a message at which a form must match. A file name in the middle of a message may look like an inode
+/// number.
 #[derive(Clone, Copy, Debug)]
 enum Anchor {
     Start,
     End,
 }
 
-/// A form of sentence: the number is between two texts, and the whole is at one end of the message.
+/// A form of sentence: the message starts or ends with `before`, `prefix`, the number and `after`, in this order.
 #[derive(Debug)]
 struct Form {
     anchor: Anchor,
     before: &'static str,
-    /// What marks the number, and is replaced with it.
+    /// The marker of the number, such as the `i` in `i42`. The path replaces both the marker and the number.
     prefix: &'static str,
     after: &'static str,
 }
@@ -75,13 +76,17 @@ impl Form {
             Anchor::Start => {
                 let rest = message.strip_prefix(self.before)?.strip_prefix(self.prefix)?;
                 let tail = rest.trim_start_matches(|letter: char| letter.is_ascii_digit());
-                tail.strip_prefix(self.after)?;
+                if !tail.starts_with(self.after) {
+                    return None;
+                }
                 message.len() - rest.len()..message.len() - tail.len()
             }
             Anchor::End => {
                 let rest = message.strip_suffix(self.after)?;
                 let head = rest.trim_end_matches(|letter: char| letter.is_ascii_digit());
-                head.strip_suffix(self.prefix)?.strip_suffix(self.before)?;
+                if !head.strip_suffix(self.prefix)?.ends_with(self.before) {
+                    return None;
+                }
                 head.len()..rest.len()
             }
         };
@@ -119,7 +124,8 @@ impl EventPaths {
         let request = pb::FindNamesRequest { inodes };
         let reply = masters.clone().in_background().call_leader_within(&request, timeout).unwrap_or_default();
         let mut paths = BTreeMap::new();
-        // An object in the trash has its last path, which may belong to another one by now.
+        // An object without links is skipped: if it is in the trash, the reply has its last path, which may belong to
+        // another object by now.
         for names in reply.objects.iter().filter(|names| names.links > 0) {
             if let Some(path) = File::new(masters, names).paths.into_iter().next() {
                 paths.insert(names.inode, path);

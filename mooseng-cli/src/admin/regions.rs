@@ -27,6 +27,7 @@ pub(crate) struct RegionStatus {
     pub(crate) state: &'static str,
     /// The region that writes may leave out.
     pub(crate) degraded: Option<String>,
+    /// Whether an operator, and not the leader, declared that region lost.
     pub(crate) by_operator: bool,
     /// Chunks that depend on one region; `None` if the leader has not counted them.
     pub(crate) exposed_chunks: Option<u64>,
@@ -152,6 +153,7 @@ impl From<pb::RegionsReply> for RegionStatus {
 pub(crate) fn region_status(masters: &Masters) -> anyhow::Result<RegionStatus> {
     let mut replies = Vec::new();
     let mut rejection = None;
+    // Records a master's reply or rejection, and returns whether that master is the leader.
     let mut ask = |address: &String| match masters.call(address, &pb::ListRegionsRequest {}, REPLY_TIMEOUT) {
         Ok(reply) => {
             let is_leader = reply.is_leader;
@@ -164,7 +166,8 @@ pub(crate) fn region_status(masters: &Masters) -> anyhow::Result<RegionStatus> {
         }
         Err(_) => false,
     };
-    if !masters.addresses.iter().any(&mut ask) {
+    let has_found_leader = masters.addresses.iter().any(&mut ask);
+    if !has_found_leader {
         // The leader may be a master that the caller did not name.
         let status = cluster_status(masters)?;
         if let Some(leader) = status.leader() {
@@ -176,8 +179,8 @@ pub(crate) fn region_status(masters: &Masters) -> anyhow::Result<RegionStatus> {
     {
         bail!("the masters do not report regions ({message}): upgrade them, see docs/upgrading.md");
     }
-    let reach =
+    let reachable_voters =
         |reply: &pb::RegionsReply| reply.regions.iter().map(|region| region.voters_reachable).sum::<u32>();
-    let best = replies.into_iter().max_by_key(|reply| (reply.is_leader, reach(reply)));
+    let best = replies.into_iter().max_by_key(|reply| (reply.is_leader, reachable_voters(reply)));
     Ok(best.context("no master has reported the regions: try again")?.into())
 }

@@ -19,13 +19,14 @@ pub(crate) fn call_scan<R: Rpc>(masters: &Masters, request: &R, label: &str) -> 
 
 /// Shows the progress of the leader's scan while `call` runs.
 pub(super) fn while_scanning<T>(masters: &Masters, label: &str, call: impl FnOnce() -> T) -> T {
+    // Nothing is sent on this channel. Dropping `running` disconnects it, which ends the polling thread.
     let (running, ended) = sync_channel::<()>(0);
     thread::scope(|scope| {
         if Progress::is_shown() {
             scope.spawn(move || {
                 let mut progress = Progress::new(label, "rows");
                 while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    // The call itself reports a failure.
+                    // An error is ignored here, because `call` reports a failure of the masters itself.
                     let replies = masters.survey(Patience::Quick).unwrap_or_default();
                     if let Some(scan) = replies.into_iter().find_map(|(_, reply)| reply.scan) {
                         progress.update(scan.rows, Some(scan.rows_expected));

@@ -18,7 +18,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, Serialize)]
 pub(crate) struct Security {
     pub(crate) mode: &'static str,
-    /// `false` below the format version that has a policy.
+    /// `false` if the cluster's format version is too low for a security policy.
     pub(crate) is_available: bool,
     pub(crate) plaintext_regions: Vec<String>,
     pub(crate) revoked_keys: Vec<&'static str>,
@@ -26,6 +26,7 @@ pub(crate) struct Security {
     pub(crate) certificate_lifetime_s: u64,
     pub(crate) authorities: Vec<Authority>,
     pub(crate) plaintext_peers: Vec<String>,
+    /// The servers that have not confirmed the current policy.
     pub(crate) outdated_peers: Vec<String>,
     pub(crate) expiring: Vec<Certificate>,
 }

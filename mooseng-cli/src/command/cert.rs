@@ -47,7 +47,7 @@ struct Listing<'a> {
 struct Listed<'a> {
     #[serde(flatten)]
     certificate: &'a Certificate,
-    /// `None` also if the export has been removed.
+    /// The name of its export; `None` if it has none, or if that export has been removed.
     export: Option<&'a String>,
 }
 

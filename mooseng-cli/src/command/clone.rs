@@ -24,6 +24,7 @@ pub(crate) struct CloneArgs {
     json: bool,
 }
 
+/// Has the masters make the clone, and returns the number of its objects.
 fn without_mount(target: &Target, args: &CloneArgs, terminal: &Terminal) -> Result<u64> {
     OnLocalPath::Refuse.check(&args.source)?;
     paths::require_anchored(&args.destination)?;
@@ -38,8 +39,9 @@ fn without_mount(target: &Target, args: &CloneArgs, terminal: &Terminal) -> Resu
 pub(crate) fn run(target: &Target, args: &CloneArgs) -> Result<ExitCode> {
     let terminal = Terminal::new("cloning");
     let objects = match Object::on_mount(&args.source)? {
+        // The source is on a mount, but the destination is a path from the file system root.
         Some(_) if paths::rooted(&args.destination).is_some() => {
-            // The user may mean a copy to a local directory.
+            // If its parent exists on this machine, the user may mean a local copy, so the command refuses.
             let parent = args.destination.parent().filter(|parent| parent.is_absolute());
             let checked = match parent {
                 Some(parent) => OnLocalPath::Refuse.check(parent),

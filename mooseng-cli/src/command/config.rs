@@ -76,18 +76,22 @@ impl Setting {
     }
 }
 
-/// Returns the spelling that masters of every release accept. The leader judges names that this release lacks.
+/// Returns the spelling that masters of every release accept. A name that this release does not know is sent as typed,
+/// for the leader to check.
 fn wire_name(name: &str) -> String {
     mooseng_types::Setting::named(name).map_or(name, |setting| setting.name()).to_owned()
 }
 
-/// Returns the canonical form of a value, which masters of every release accept. The leader judges any other value.
+/// Returns the canonical form of a value, which masters of every release accept. A value that does not parse here is
+/// sent as typed, for the leader to check.
 fn wire_value(name: &str, value: &str) -> String {
     canonical(SETTINGS, Tuning::DEFAULT, name, value)
         .or_else(|| canonical(BACKUP_SETTINGS, BackupPolicy::default(), name, value))
         .unwrap_or_else(|| value.to_owned())
 }
 
+/// Parses a value into the scratch copy `values`, and formats it again. Returns `None` if `settings` lacks the name, or
+/// the value is invalid.
 fn canonical<T>(
     settings: &[mooseng_types::Setting<T>],
     mut values: T,

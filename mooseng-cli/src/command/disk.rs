@@ -96,7 +96,7 @@ impl Disk {
             state,
             health: DiskHealth::new(&status, health),
             safe_to_pull: state == "removed"
-                || state == "draining" && status.chunks == 0 && status.skipped_containers == 0,
+                || (state == "draining" && status.chunks == 0 && status.skipped_containers == 0),
             disk: status.path,
             reason: status.reason,
             copies: status.chunks,

@@ -73,8 +73,11 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
+    /// Keeps the error for the command's result, and prints the one that it replaces.
     fn fail(&mut self, error: anyhow::Error) {
-        self.failure.replace(error).iter().for_each(output::error);
+        if let Some(earlier) = self.failure.replace(error) {
+            output::error(&earlier);
+        }
     }
 
     /// Shows an object, and then `depth` levels of its largest entries.
@@ -125,7 +128,7 @@ impl Totals {
         Self {
             path,
             files: sum(|usage| usage.files),
-            // A cell's root takes the place of its junction.
+            // Each cell's root and its junction are one directory, which both cells have counted.
             directories: sum(|usage| usage.directories).saturating_sub(cells.len() as u64),
             others: sum(|usage| usage.others),
             length_bytes: sum(|usage| usage.length_bytes),

@@ -139,6 +139,7 @@ fn derive(args: &KeyArgs, data: Option<&Path>) -> anyhow::Result<ExitCode> {
     let key = Secret::take(&mut bytes);
     let to = path.display();
     if key.would_overwrite(path).with_context(|| format!("read {to}"))? {
+        // The file is not empty here, so saving the cluster key would be harmless only if the file holds that key.
         // Comparing the content also covers links and copies.
         let holds_cluster_key = !cluster_key.would_overwrite(path)?;
         ensure!(!holds_cluster_key, "{to} contains the cluster key: choose another file with --to");
@@ -147,7 +148,7 @@ fn derive(args: &KeyArgs, data: Option<&Path>) -> anyhow::Result<ExitCode> {
             "{to} exists with different content: choose another file with --to, or overwrite it with --force"
         );
     }
-    // The web view reads the installed admin key as the user who owns the cluster key.
+    // The web view runs as the user who owns the cluster key, so the installed admin key is written as that user.
     let machine = Machine::this();
     let is_installed = std::path::absolute(path)? == machine.key(Role::Admin);
     let _owner = is_installed.then(|| AsOwner::of(&machine.key(Role::Master))).transpose()?;

@@ -1,4 +1,7 @@
 //! `mooseng mirror`: keeps read-only copies of a cell in other regions, and promotes them.
+//!
+//! A cell and its mirrors are attached at one *junction*, a directory of the root cell. The one that accepts writes is
+//! the *primary*. A mirror receives the primary's changes in *rounds*.
 
 mod change;
 mod promote;

@@ -102,7 +102,8 @@ pub(crate) fn warn_of_problems(target: &Target) {
     }
 }
 
-/// Asks the masters for the servers. If none answers, the paths to them are tested, which may find a way.
+/// Asks the masters for the servers. If none answers, it tests the paths to them and asks again, because the test may
+/// find an address that works.
 fn list_members(masters: &Masters) -> Listing {
     if let Ok(status) = admin::cluster_status(masters) {
         return Listing::Members(members(&status));

@@ -85,12 +85,13 @@ pub(crate) fn run(target: &Target, S3Command::Key(command): &S3Command) -> Resul
         KeyCommand::Create(args) => create(&masters, args),
         KeyCommand::List { json } => list(&masters, *json),
         KeyCommand::Revoke { key, json } => revoke(&masters, &key.trim().to_uppercase(), *json),
-    }
-    .inspect(|()| warn_of_open_secrets(target, &masters))
-    .map(|()| ExitCode::SUCCESS)
+    }?;
+    warn_of_open_secrets(target, &masters);
+    Ok(ExitCode::SUCCESS)
 }
 
-/// The mounts of `mooseng up` keep their key beside the cluster's.
+/// Warns if every client that no export confines may read the S3 secrets. A cluster of `mooseng up` gets no warning,
+/// because its clients' key is stored beside the cluster key anyway.
 fn warn_of_open_secrets(target: &Target, masters: &Masters) {
     let name = S3_OPEN_SECRETS.name();
     let is_open = || {
@@ -116,9 +117,9 @@ pub(crate) fn close_secrets(masters: &Masters) -> Result<()> {
 fn create(masters: &Masters, args: &CreateArgs) -> Result<()> {
     let mut accounts = System::default();
     let number = |text: &str| text.parse().ok().filter(|id| *id < u32::MAX);
-    let (uid, gid) = accounts.user(&args.user).unzip();
-    let uid = number(&args.user).or(uid).context("this machine has no such user: give --user a number")?;
-    let gid = args.group.as_deref().map_or(gid, |name| number(name).or_else(|| accounts.group(name)));
+    let (known_uid, primary_gid) = accounts.user(&args.user).unzip();
+    let uid = number(&args.user).or(known_uid).context("this machine has no such user: give --user a number")?;
+    let gid = args.group.as_deref().map_or(primary_gid, |name| number(name).or_else(|| accounts.group(name)));
     let gid = gid.context("this machine does not know the group: give --group a number")?;
     let request =
         pb::CreateS3KeyRequest { id: SystemEntropy.next_u64(), export: args.export.clone(), uid, gid };

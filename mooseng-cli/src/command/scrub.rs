@@ -71,29 +71,30 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
     let disk = args.disk.clone().unwrap_or_default();
     let bytes_per_s = if let ScrubCommand::Start { rate, .. } = command { *rate } else { None };
     let request = pb::ScrubRequest { action: action.into(), disk, bytes_per_s };
-    let mut did = Vec::new();
+    let mut done_servers = Vec::new();
     let mut failed = Vec::new();
     let replies = admin::in_parallel(&servers, |server| admin::call_server(&masters, server, &request));
     for (server, reply) in servers.into_iter().zip(replies) {
         match reply {
-            Ok(_) => did.push(server.name.as_str()),
+            Ok(_) => done_servers.push(server.name.as_str()),
             Err(error) => failed.push(error),
         }
     }
-    let mut started = Vec::new();
+    let mut started_masters = Vec::new();
     if action == pb::ScrubAction::Start && args.servers.is_empty() && args.disk.is_none() {
         for master in &status.masters {
             match masters.call(&master.address, &request, MASTER_TIMEOUT) {
-                Ok(_) => started.push(master.name.as_str()),
-                // One that is down scrubs after its start, and one of an earlier release cannot.
+                Ok(_) => started_masters.push(master.name.as_str()),
+                // This does not fail the command: a master that is down scrubs after its start, and one of an earlier
+                // release cannot scrub.
                 Err(error) => output::note(&format!("{}: not started: {error}", output::name(&master.name))),
             }
         }
     }
     if args.json {
-        output::json(&ScrubReport { schema: 1, done, servers: &did, masters: &started })?;
+        output::json(&ScrubReport { schema: 1, done, servers: &done_servers, masters: &started_masters })?;
     } else {
-        for name in did.iter().chain(&started) {
+        for name in done_servers.iter().chain(&started_masters) {
             output::line(&format!("{}: {done}", output::name(name)));
         }
     }

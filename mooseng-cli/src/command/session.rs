@@ -75,6 +75,7 @@ fn list(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
     let mut sessions = Vec::new();
     let mut files = None;
+    // One session is looked up only in its own cell; a list covers all cells.
     let owner = args.session.map(|id| vec![masters_of(&cells, id).cell()]);
     let unanswered = cells.each_of(&owner.unwrap_or_else(|| cells.covered()), |masters| {
         match args.session {

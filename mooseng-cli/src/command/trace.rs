@@ -17,7 +17,7 @@ use crate::author::UserNames;
 use crate::exit::Exit;
 use crate::{output, units};
 
-/// The pause after a page that has left nothing behind.
+/// The pause after a page that had all the calls recorded so far.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Arguments of `trace`.
@@ -59,16 +59,19 @@ pub(crate) fn run(args: &TraceArgs) -> anyhow::Result<ExitCode> {
     let path = || output::path(&args.mount);
     let tracer = Tracer::new(&args.mount).map_err(with_remedy).with_context(path)?;
     let mut users = UserNames::default();
+    // The id of the mount's recording, known from the first page on. It changes when the mount begins to record anew.
     let mut recording = None;
     let mut next = 0;
     let shortest_ns = args.slower_than.unwrap_or_default().as_nanos();
     while !output::is_closed() {
         let page: TracePage = match tracer.page(recording.unwrap_or(0), next) {
+            // The file system was unmounted.
             Err(ControlError::NotMooseng) => break,
             page => page.map_err(with_remedy).with_context(path)?,
         };
         next = page.next;
-        match recording.replace(page.recording) {
+        let previous_recording = recording.replace(page.recording);
+        match previous_recording {
             None => {
                 output::note("tracing; calls that the kernel answers from its caches do not reach the mount")
             }

@@ -1,6 +1,9 @@
 //! Changes the disks and the further servers in the text of a chunkserver's configuration, and keeps its comments. Pure.
 //!
 //! Each function tries edits from the least to the most intrusive, and returns the first that parses as intended.
+//!
+//! A *further server* is an additional chunkserver in the same process, for disks with other labels. Its port offset
+//! identifies it.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -39,6 +42,7 @@ fn servers(text: &str) -> anyhow::Result<Vec<FurtherServer>> {
     Ok(servers)
 }
 
+/// Returns the first of the edited texts that configures exactly the `wanted` servers.
 fn first_that_gives(wanted: &[FurtherServer], edits: Vec<String>) -> anyhow::Result<String> {
     let mut error = anyhow::anyhow!("the list has an unusual form: edit it by hand");
     for text in edits {
@@ -51,25 +55,25 @@ fn first_that_gives(wanted: &[FurtherServer], edits: Vec<String>) -> anyhow::Res
     Err(error)
 }
 
-/// Returns a configuration in which the server with this port offset has or lacks a disk; `None` if it needs no change.
-/// A further server goes with its last disk.
+/// Returns a configuration in which the server with this port offset has the disk if `should_be_listed`, and otherwise
+/// lacks it; `None` if no change is needed. A further server is removed with its last disk.
 pub(crate) fn with_disk(
     text: &str,
     port_offset: u16,
     disk: &Path,
-    is_listed: bool,
+    should_be_listed: bool,
 ) -> anyhow::Result<Option<String>> {
     let mut wanted = servers(text)?;
     let Some(at) = wanted.iter().position(|server| server.port_offset == port_offset) else {
-        ensure!(!is_listed, "the server was removed meanwhile");
+        ensure!(!should_be_listed, "the server was removed meanwhile");
         return Ok(None);
     };
     let disks = &mut wanted[at].disks;
-    if disks.iter().any(|other| other == disk) == is_listed {
+    if disks.iter().any(|other| other == disk) == should_be_listed {
         return Ok(None);
     }
     disks.retain(|other| other != disk);
-    if is_listed {
+    if should_be_listed {
         disks.push(disk.to_owned());
     }
     if disks.is_empty() {
@@ -82,8 +86,9 @@ pub(crate) fn with_disk(
     let further = lists.further_servers.iter().flat_map(Spanned::get_ref).map(Spanned::get_ref);
     let own = further.filter(|server| server.port_offset == port_offset).map(|server| &server.disks).next();
     let mut edits = Vec::new();
+    // The first server has no entry in `further_servers`. It uses the top-level key `disks`, which may be missing.
     if let Some(list) = own.or(lists.disks.as_ref()) {
-        if is_listed {
+        if should_be_listed {
             edits.extend(appended(text, list, &Value::try_from(disk)?.to_string()));
         } else if let Some(entry) = list.get_ref().iter().find(|entry| Path::new(entry.get_ref()) == disk) {
             edits.push(without(text, entry.span()));
@@ -150,12 +155,12 @@ fn replaced(text: &str, place: Range<usize>, value: &str) -> String {
 
 /// Adds an entry at the end of the list, so that each comment stays with its entry.
 fn appended<T>(text: &str, list: &List<T>, entry: &str) -> Option<String> {
-    let last = list.get_ref().last()?.span().end;
-    let end = list.span().end - 1;
-    let rest = text.get(last..end)?;
+    let last_entry_end = list.get_ref().last()?.span().end;
+    let closing_bracket = list.span().end - 1;
+    let rest = text.get(last_entry_end..closing_bracket)?;
     let comma = if rest.trim_start().starts_with(',') { "" } else { "," };
     let entry = if rest.contains('\n') { format!("  {entry},\n") } else { format!(" {entry}") };
-    Some(format!("{}{comma}{rest}{entry}{}", &text[..last], &text[end..]))
+    Some(format!("{}{comma}{rest}{entry}{}", &text[..last_entry_end], &text[closing_bracket..]))
 }
 
 /// Removes an entry and its comma, and no comment.
@@ -180,7 +185,7 @@ mod tests {
     #[test]
     fn further_server_comes_with_its_first_disk_and_goes_with_its_last() {
         let edit =
-            |text: &str, disk, is_listed| with_disk(text, 100, Path::new(disk), is_listed).unwrap().unwrap();
+            |text: &str, disk, should_be_listed| with_disk(text, 100, Path::new(disk), should_be_listed).unwrap().unwrap();
         let one = with_server("disks = ['/a'] # bay", &server("ssd", 100, "/b")).unwrap();
         let entry = r#"  { labels = ["ssd"], port_offset = 100, disks = ["/b"] },"#;
         assert_eq!(one, format!("disks = ['/a'] # bay\nfurther_servers = [\n{entry}\n]\n"));
@@ -214,7 +219,7 @@ mod tests {
 
     #[test]
     fn only_the_list_of_disks_changes() {
-        let edit = |text, disk, is_listed| with_disk(text, 0, Path::new(disk), is_listed);
+        let edit = |text, disk, should_be_listed| with_disk(text, 0, Path::new(disk), should_be_listed);
         let text = "# ours\ndisks = [\n '/a/',\n '/b'] # bays\nrack = 1\n";
         assert_eq!(edit(text, "/a", false).unwrap().unwrap(), "# ours\ndisks = [\n '/b'] # bays\nrack = 1\n");
         assert_eq!(edit(text, "/a", true).unwrap(), None);
@@ -225,7 +230,7 @@ mod tests {
 
     #[test]
     fn comments_stay_with_their_disks() {
-        for (old, is_listed, new) in [
+        for (old, should_be_listed, new) in [
             ("['/a']", true, "['/a', \"/b\"]"),
             ("'/a'", true, "[\"/a\", \"/b\"]"),
             ("[\n  '/a' # x\n]", true, "[\n  '/a', # x\n  \"/b\",\n]"),
@@ -234,7 +239,7 @@ mod tests {
             ("[\n  '/a', # x\n  '/b',\n]", false, "[\n  '/a', # x\n]"),
             ("[\n  '/b', # y\n  '/a', # x\n]", false, "[\n  # y\n  '/a', # x\n]"),
         ] {
-            let edited = with_disk(&format!("Disks = {old}"), 0, Path::new("/b"), is_listed).unwrap();
+            let edited = with_disk(&format!("Disks = {old}"), 0, Path::new("/b"), should_be_listed).unwrap();
             assert_eq!(edited, Some(format!("Disks = {new}")));
         }
     }

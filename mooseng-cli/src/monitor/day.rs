@@ -32,7 +32,7 @@ pub(super) struct Day(VecDeque<Point>);
 
 impl Day {
     pub(super) fn record(&mut self, point: Point) {
-        // The clock may have been set back.
+        // Drops the points in the future, which exist if the clock was set back, and then those older than a day.
         while self.0.pop_back_if(|last| last.unix_ms > point.unix_ms).is_some() {}
         while self.0.pop_front_if(|first| first.unix_ms + milliseconds(DAY) <= point.unix_ms).is_some() {}
         add(&mut self.0, point, STEP_MS);

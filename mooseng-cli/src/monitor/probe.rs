@@ -31,7 +31,8 @@ pub(super) struct Report {
     pub(super) reply: Result<schema::ListDisksReply, CallError>,
 }
 
-/// Asks `known`. The masters that `given` names are always kept, and those that the cluster lists are added.
+/// Asks the `known` masters for the status. Its list of masters consists of the `given` ones, which are always kept,
+/// and those that the cluster reports.
 pub(super) fn status(given: &Masters, known: &Masters, clock: &impl Clock) -> anyhow::Result<Status> {
     let at = clock.monotonic();
     let overview = overview::gather(known)?;
@@ -52,7 +53,7 @@ fn mounts(cells: &Cells) -> anyhow::Result<Vec<Session>> {
     let mut all = admin::sessions(&cells.chosen())?;
     let silent = cells.silent();
     for cell in cells.covered().into_iter().skip(1).filter(|cell| !silent.contains(cell)) {
-        // The findings name a cell that has stopped answering.
+        // An error is ignored, because the health findings report a cell that has stopped answering.
         for session in admin::sessions(&cells.masters(cell)).unwrap_or_default() {
             match all.iter_mut().find(|known| known.cell != session.cell && known.name == session.name) {
                 Some(known) => add_session(known, &session),

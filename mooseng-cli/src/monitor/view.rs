@@ -143,7 +143,8 @@ impl Server {
         !["down", "unreachable"].contains(&self.state)
     }
 
-    /// Sorts servers that need attention first.
+    /// Returns a sort key. `false` sorts first, so the order is: offline servers, those with failed disks, those in a
+    /// special mode or with a disk problem, and the rest.
     pub(crate) fn urgency(&self) -> (bool, bool, bool) {
         let has_problem = self.disks.iter().any(|disk| !disk.health.problems.is_empty());
         (self.is_online(), self.disks_failed.unwrap_or(0) == 0, self.state == "up" && !has_problem)
@@ -177,6 +178,7 @@ impl Sources {
         let mut masters: Vec<Master> =
             overview.cluster.masters.iter().map(|master| self.master(master, overview)).collect();
         masters.sort_by_cached_key(|master| name_order(&master.name));
+        // There are no clients to show without a leader, or if the listing failed.
         let sessions = status.sessions.iter().flatten().flatten();
         let mut clients: Vec<Client> = sessions.map(|session| self.client(session, now)).collect();
         clients.sort_by_cached_key(|client| (name_order(&client.name), client.session));
@@ -302,7 +304,8 @@ fn state(overview: &Overview) -> State {
     }
 }
 
-/// The data may be safe during a warning, so the summary of its safety does not explain one.
+/// Returns the worst finding, if there is one and the cluster has a leader. The summary is no substitute for it: that
+/// describes only the safety of the data, which may be safe despite a warning.
 fn headline(state: State, findings: &[Finding], incomplete: Option<&str>, summary: &str) -> String {
     match (state, findings, incomplete) {
         (State::NoLeader, ..) | (_, [], None) => summary.into(),

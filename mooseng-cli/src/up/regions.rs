@@ -1,4 +1,4 @@
-//! Tells the masters of `up` about its regions.
+//! Registers the regions of `up` with its masters.
 
 use anyhow::Context as _;
 use mooseng_protocol::pb;
@@ -25,7 +25,7 @@ pub(super) fn register(masters: &Masters, regions: &Regions, sets_rtt: bool) -> 
     Ok(is_new)
 }
 
-/// `None` once the cluster is protected.
+/// Returns why the regions are not protected yet, or `None` once they are.
 pub(super) fn missing_protection(masters: &Masters) -> Option<String> {
     match admin::region_status(masters) {
         Ok(status) => (status.state != "protected").then(|| format!("the regions are {}", status.state)),

@@ -13,7 +13,8 @@ use super::tabs::Tab;
 const CURRENT_MIN: Duration = Duration::from_secs(10);
 /// A content is also served this many times as long as its fetch took, which limits the load on the masters.
 const CURRENT_FACTOR: u32 = 10;
-/// A fetch that waited for a frozen node must not hide the recovery for long.
+/// The longest time for which a content is served. A fetch that was slow because of a frozen node must not hide that
+/// node's recovery for long.
 const CURRENT_MAX: Duration = Duration::from_secs(120);
 /// The most contents. Each directory has its own.
 const CONTENTS_MAX: usize = 64;
@@ -31,11 +32,12 @@ pub(super) enum Lookup {
 pub(super) struct Cache {
     /// With the time at which each expires.
     contents: BTreeMap<Tab, (Duration, Arc<Value>)>,
-    /// When the running fetches began.
+    /// When each running fetch began. The key ignores the directory, so each kind of tab has one fetch at a time.
     fetches: HashMap<Discriminant<Tab>, Duration>,
 }
 
 impl Cache {
+    /// Returns the content, or what the caller should do. `Lookup::Fetch` also records that a fetch has begun.
     pub(super) fn look_up(&mut self, tab: &Tab, now: Duration) -> Lookup {
         self.contents.retain(|_, (expires, _)| now < *expires);
         if let Some((_, content)) = self.contents.get(tab) {
@@ -51,11 +53,12 @@ impl Cache {
     pub(super) fn store(&mut self, tab: Tab, content: Value, now: Duration) {
         let took = now.saturating_sub(self.fetches.remove(&discriminant(&tab)).unwrap_or(now));
         if self.contents.len() >= CONTENTS_MAX {
-            let first =
+            let expires_first =
                 self.contents.iter().min_by_key(|(_, (expires, _))| *expires).map(|(tab, _)| tab.clone());
-            self.contents.retain(|tab, _| Some(tab) != first.as_ref());
+            self.contents.retain(|tab, _| Some(tab) != expires_first.as_ref());
         }
-        // A failure has spent its time waiting, not loading the masters.
+        // A failed fetch has spent its time waiting, not loading the masters, so its duration does not delay the next
+        // one.
         let load = if content["error"].is_null() { took } else { Duration::ZERO };
         let expires = now + (load * CURRENT_FACTOR).clamp(CURRENT_MIN, CURRENT_MAX);
         self.contents.insert(tab, (expires, Arc::new(content)));

@@ -129,7 +129,8 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// All data leaves through this function.
+/// Serializes the data, and withholds its paths from a guest, which is a viewer without the token. All data leaves
+/// through this function.
 fn reply(viewer: Viewer, data: &impl Serialize) -> Response {
     let json = match viewer {
         Viewer::Administrator => serde_json::to_string(data),
@@ -216,7 +217,7 @@ impl Site {
             let content = fetched.fetch(&status, &site.clients);
             site.tabs.lock().store(fetched, content, site.clock.monotonic());
         };
-        // Not joined: it changes nothing, and ends with the timeouts of its calls.
+        // The thread is not joined: it changes nothing in the cluster, and the timeouts of its calls end it.
         if let Err(error) = std::thread::Builder::new().name("web-tab".into()).spawn(fetch) {
             tabs.store(
                 tab,

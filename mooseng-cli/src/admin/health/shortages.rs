@@ -8,8 +8,9 @@ use crate::admin::{Masters, in_parallel, probe_server};
 /// The servers that are asked, all at once. The disks of further ones are reported without a cause.
 const SERVERS_MAX: usize = 64;
 
-/// Asks the servers that have full disks. Returns a finding for each disk with a cause, which `servers` then no longer
-/// list as full. A server that does not reply keeps its plain findings.
+/// Asks the servers that have full disks for the cause, and returns a finding for each disk that has one. That disk's
+/// `full` flag in `servers` is cleared, so that the caller does not report it twice. The disks of a server that does
+/// not reply keep their flags.
 pub(super) fn explain(masters: &Masters, servers: &mut [pb::ServerStatus]) -> Vec<Finding> {
     let mut full: Vec<&mut pb::ServerStatus> = servers
         .iter_mut()

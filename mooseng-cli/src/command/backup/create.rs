@@ -75,7 +75,8 @@ fn is_stdout(path: &Path) -> bool {
     ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].iter().any(|name| path == Path::new(name))
 }
 
-/// Waits for the leader's backup. A new leader begins it again.
+/// Has the leader store a backup on chunkservers, and returns it with their addresses. The repeated request polls one
+/// run, which its random number identifies. A new leader begins the run again.
 fn store(masters: &Masters) -> anyhow::Result<(pb::StoredBackup, Vec<String>)> {
     let request = pb::RunBackupRequest { run: SystemEntropy.next_u64() };
     let mut progress = Progress::new("backing up", "objects");
@@ -97,7 +98,8 @@ fn store(masters: &Masters) -> anyhow::Result<(pb::StoredBackup, Vec<String>)> {
     }
 }
 
-/// A regular file gets its name only once it is complete and durable.
+/// Writes the backup to `path`. A pipe or a device is written directly. A regular file gets its name only once it is
+/// complete and durable.
 fn write_file(
     masters: &Masters,
     path: &Path,
@@ -115,21 +117,21 @@ fn write_file(
     let dir = path.parent().context("it names no file")?;
     let file = tempfile::Builder::new().prefix("mooseng-backup-").suffix(".partial").tempfile_in(dir)?;
     let stored = stream(masters, file.as_file(), encryptor)?;
-    if replaces { file.persist(&path) } else { file.persist_noclobber(&path) }
-        .map_err(|error| error.error)?;
+    let persisted = if replaces { file.persist(&path) } else { file.persist_noclobber(&path) };
+    persisted.map_err(|error| error.error)?;
     FsDisk.sync_dir(dir)?;
     Ok(stored)
 }
 
 fn stream(masters: &Masters, file: &File, encryptor: Option<Encryptor>) -> anyhow::Result<pb::StoredBackup> {
-    // Without a leader, this gives the usual error and exit code.
+    // The reply is not needed. The call only makes a cluster without a leader fail with the usual error and exit code.
     admin::call_leader(masters, &pb::GetTopologyRequest {})?;
     let output = Output::new(file, encryptor).context("write the backup")?;
     let mut sink = Writer { output, progress: Progress::new("backing up", "objects") };
     let stored =
         collect(&admin::BackupNodes(masters), &masters.addresses, SystemClock::default().wall(), &mut sink)?;
     match sink.output.finish().context("write the backup")?.sync_all() {
-        // Pipes cannot be synced.
+        // A pipe cannot be synced and fails with `InvalidInput`, which is therefore no error.
         Err(error) if error.kind() != std::io::ErrorKind::InvalidInput => {
             Err(error).context("sync the backup")
         }

@@ -77,6 +77,7 @@ impl Source {
             Ok(Verified { header, length_bytes: input.length, inodes })
         };
         let verified = verify().with_context(unusable);
+        // A failure of `spool` also fails the verification. It takes precedence, so that the backup is not blamed.
         input.copy_error.map_or(verified, |error| Err(SpoolError(error).into()))
     }
 
@@ -115,7 +116,11 @@ impl<R, W> Metered<R, W> {
 impl<R: Read, W: Write> Read for Metered<R, W> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(into)?;
-        self.copy.write_all(&into[..read]).map_err(|error| self.copy_error.insert(error).kind())?;
+        if let Err(error) = self.copy.write_all(&into[..read]) {
+            let kind = error.kind();
+            self.copy_error = Some(error);
+            return Err(kind.into());
+        }
         self.length += read as u64;
         self.progress.update(self.length >> 20, self.total.map(|total| total >> 20));
         Ok(read)

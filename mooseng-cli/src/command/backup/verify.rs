@@ -73,6 +73,7 @@ fn verify_stored(
         survey.replies.into_iter().filter(|(_, reply)| reply.backups.iter().any(|backup| backup.id == id));
     let copies: Vec<Source> =
         holders.map(|(address, _)| Source::Server { address, id: id.clone() }).collect();
+    // The error of a bad copy is printed, and the other copies are still checked.
     let verify = |copy: &Source| {
         copy.verify(&admin::BackupNodes(&masters), key, io::sink()).inspect_err(output::error).ok()
     };

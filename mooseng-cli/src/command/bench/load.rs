@@ -63,7 +63,7 @@ impl Load<'_> {
                 .read_exact_at(&mut buffer, number * block.len() as u64)
                 .and_then(|()| verify(&buffer, block))
         })?;
-        // The trash would keep the data.
+        // The file is emptied, because the trash would keep its data after the removal.
         file.set_len(0)?;
         Ok(vec![write, read])
     }
@@ -74,6 +74,7 @@ impl Load<'_> {
         let write = self.measure("small_write", FILES_MAX, content.len(), &top, |number| {
             fs::write(path(number), content)
         })?;
+        // The reads must not be served from this machine's cache.
         for entry in fs::read_dir(self.directory)? {
             uncached(&entry?.path())?;
         }
@@ -108,20 +109,21 @@ impl Load<'_> {
         Ok(vec![append("append_fdatasync", File::sync_data)?, append("append_fsync", File::sync_all)?])
     }
 
-    /// Repeats an operation on so many `bytes` at least once and at `most` so often, and then syncs a file.
+    /// Repeats an operation that moves `bytes` bytes, and then syncs `synced`. The operation runs at least once. It
+    /// stops after `count_max` runs, or at the load's limit of time or bytes.
     fn measure(
         &self,
         name: &'static str,
-        most: u64,
+        count_max: u64,
         bytes: usize,
         synced: &File,
         mut operation: impl FnMut(u64) -> io::Result<()>,
     ) -> Result<Figure> {
         let _progress = Progress::new(name, "");
-        let most = most.min(self.bytes / bytes.max(RECORD_BYTES) as u64);
+        let count_max = count_max.min(self.bytes / bytes.max(RECORD_BYTES) as u64);
         let start = Instant::now();
         let mut latencies = Vec::new();
-        while latencies.is_empty() || (latencies.len() as u64) < most && start.elapsed() < self.time {
+        while latencies.is_empty() || ((latencies.len() as u64) < count_max && start.elapsed() < self.time) {
             ensure!(!self.is_interrupted.load(Ordering::Relaxed), "interrupted");
             let begun = Instant::now();
             operation(latencies.len() as u64).context(name)?;

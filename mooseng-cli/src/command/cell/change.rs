@@ -101,7 +101,7 @@ fn namespace_path(cells: &Cells, typed: &Path) -> anyhow::Result<Vec<u8>> {
 
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
-    if args.which.to_str().is_none_or(|word| word.parse::<u16>().is_err()) {
+    if !is_cell_number(&args.which) {
         admin::OnLocalPath::Note.check(&args.which)?;
     }
     if let Some((junction, members)) = shared::selected(&cells, args)? {
@@ -113,21 +113,22 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<()> {
     let cell = Summary::new(path, info);
     let request = |dry_run| pb::RemoveCellRequest { cell: info.cell, force: args.force, dry_run };
     if args.force && !args.dry_run && !args.yes {
+        // A dry run comes first, so that the user is not asked to confirm a request that the leader refuses.
         admin::call_leader(&masters, &request(true))?;
         confirm(&cell)?;
     }
     let reply = admin::call_leader(&masters, &request(args.dry_run))?;
     if !args.dry_run
-        && let Some(left) = wait_while(&masters, info.cell, pb::CellPhase::Removing)?
+        && let Some(remaining) = wait_while(&masters, info.cell, pb::CellPhase::Removing)?
     {
         let title = cell.title();
-        if left.phase() == pb::CellPhase::Removing {
+        if remaining.phase() == pb::CellPhase::Removing {
             bail!("{title} does not answer; it will be removed if it is empty when it has a leader again");
         }
         bail!(
             "{title} is not empty: it has {}, including its trash and open files; delete them and run `mooseng --cell {} trash purge --all`, or destroy them with --force",
-            Summary::new(path, &left).contents(),
-            left.cell
+            Summary::new(path, &remaining).contents(),
+            remaining.cell
         );
     }
     if args.json {
@@ -139,10 +140,15 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether the user has named a cell by its number, and not by its directory.
+fn is_cell_number(word: &Path) -> bool {
+    word.to_str().is_some_and(|word| word.parse::<u16>().is_ok())
+}
+
 /// Finds the cell to remove. A path below a cell's directory must not stand for the whole cell.
 fn exactly<'a>(cells: &'a Cells, word: &Path) -> anyhow::Result<&'a pb::CellInfo> {
     let info = cells.info(cells.find(word)?).context("the cluster has no cells")?;
-    if word.to_str().is_none_or(|word| word.parse::<u16>().is_err()) {
+    if !is_cell_number(word) {
         let typed = admin::from_root(cells, word)?;
         let path = path_of(&cells.map, info);
         ensure!(

@@ -55,13 +55,18 @@ pub(super) fn run(masters: &Masters, command: &CaCommand) -> anyhow::Result<()> 
     match command {
         CaCommand::Show { pem, json } => show(masters, *pem, *json),
         CaCommand::Rotate { cert, key, options } => {
+            // With an empty request, the masters generate the CA.
             let mut new = pb::NewAuthority::default();
             let mut masters = masters.clone();
-            if let Some((cert, key)) = cert.as_deref().zip(key.as_deref()) {
+            if let Some(cert) = cert.as_deref()
+                && let Some(key) = key.as_deref()
+            {
                 let cert = tls::read_pem(cert)?;
                 let key = tls::read_pem(key)?;
+                // The import only checks the pair before it is sent.
                 tls::Authority::import(&cert, &key, tls::now())?;
                 new = pb::NewAuthority { certificate_pem: cert.to_string(), key_pem: key.to_string() };
+                // The request carries the CA's private key.
                 masters = masters.over(mooseng_admin::Transport::EncryptedFrames);
             }
             options.apply(&masters, Change::RotateAuthority(new), "a new CA issues the certificates")?;

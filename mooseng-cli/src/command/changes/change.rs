@@ -39,7 +39,7 @@ pub(super) enum Action {
 }
 
 impl Action {
-    /// Whether a user who asks for this kind wants a change of the other.
+    /// Whether a filter for the action `self` selects a change with the action `other`.
     pub(super) fn covers(self, other: Self) -> bool {
         self == other
             || matches!(
@@ -81,7 +81,7 @@ pub(super) struct Change {
     pub(super) author: Author,
     inode: u64,
     is_directory: bool,
-    /// `None` for a rename from where the caller may not look.
+    /// `None` if the object was renamed from a place that the caller may not see.
     path: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     new_path: Option<String>,
@@ -92,7 +92,8 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Converts a change whose paths begin at `top`, which does not end in a slash.
+    /// Converts a change whose paths are relative to the directory `top`. That has no final slash, so it is empty for
+    /// the root.
     pub(super) fn new(change: schema::HistoryChange, top: &[u8]) -> Self {
         let path = |below: &[u8]| match below {
             [] => None,
@@ -126,7 +127,9 @@ impl Change {
         if self.action == Action::Rename {
             text += &format!(" -> {}", shown(&self.new_path));
         }
-        if let Some((old, new)) = self.before.zip(self.after) {
+        if let Some(old) = self.before
+            && let Some(new) = self.after
+        {
             if old.mode != new.mode {
                 text += &format!("  mode {:04o} -> {:04o}", old.mode, new.mode);
             }

@@ -116,6 +116,7 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
         chunk.conditions.iter().map(|name| format!(", {name}")).collect::<String>()
     ));
     match &chunk.file {
+        // If the reply has all names of the file, each gets a line.
         Some(file) if file.links as usize == file.paths.len() && file.links > 0 => {
             for path in &file.paths {
                 output::line(&format!("file: {}", output::printable(path)));

@@ -61,15 +61,15 @@ fn print(health: &ChunkHealth) {
 
 /// Builds a table with a row per goal and a column per number of live copies.
 fn table(health: &ChunkHealth) -> (Vec<String>, Vec<Vec<String>>) {
-    let most = health.matrix.iter().map(|count| count.live).max().unwrap_or(0);
+    let live_max = health.matrix.iter().map(|count| count.live).max().unwrap_or(0);
     let mut by_wanted: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
     for count in &health.matrix {
-        let row = by_wanted.entry(count.wanted).or_insert_with(|| vec![0; most as usize + 1]);
+        let row = by_wanted.entry(count.wanted).or_insert_with(|| vec![0; live_max as usize + 1]);
         if let Some(cell) = row.get_mut(count.live as usize) {
             *cell += count.chunks;
         }
     }
-    let head = ["GOAL".to_owned()].into_iter().chain((0..=most).map(|live| format!("{live} LIVE")));
+    let head = ["GOAL".to_owned()].into_iter().chain((0..=live_max).map(|live| format!("{live} LIVE")));
     let row = |(wanted, counts): (u32, Vec<u64>)| {
         [wanted.to_string()].into_iter().chain(counts.into_iter().map(|count| count.to_string())).collect()
     };

@@ -34,7 +34,7 @@ struct Json<'a> {
     classes: &'a [Class],
 }
 
-/// All classes, or the one with this name; sorted by name.
+/// Returns the class with this name, or all classes for an empty name, sorted by name.
 pub(super) fn fetch_classes(target: &Target, name: &str) -> anyhow::Result<Vec<Class>> {
     let request = pb::ListClassesRequest { name: name.to_owned() };
     let reply = admin::call_leader(&admin::masters(target)?, &request)?;

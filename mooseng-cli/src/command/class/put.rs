@@ -141,8 +141,8 @@ pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<ExitC
 }
 
 pub(super) fn change(target: &Target, args: &ChangeArgs) -> anyhow::Result<ExitCode> {
-    let Some(now) = fetch_classes(target, &args.name)?.pop() else { bail!("unknown class {}", args.name) };
-    let mut definition = now.definition;
+    let Some(current) = fetch_classes(target, &args.name)?.pop() else { bail!("unknown class {}", args.name) };
+    let mut definition = current.definition;
     args.class.apply(&mut definition)?;
     if let Some(keep) = &args.keep {
         definition.keep.clone_from(keep);
@@ -158,14 +158,17 @@ pub(super) fn change(target: &Target, args: &ChangeArgs) -> anyhow::Result<ExitC
     Ok(code)
 }
 
-/// Names the classes that are derived from `base`, and that a change of its retention does not reach.
+/// Prints a note for each class that is derived from `base` and has another trash retention, such as `gold.trash-24h`
+/// for `gold`. A change of the retention of `base` does not affect those classes.
 fn note_other_retentions(target: &Target, base: &str, retention_s: u32) -> anyhow::Result<()> {
     let wanted = if retention_s == 0 { derived::name(base, 0) } else { base.into() };
     for Class { definition: Definition { name, trash_retention_s, .. }, objects, .. } in
         fetch_classes(target, "")?
     {
-        // Only the root cell's objects are counted, so a class without any may still be in use.
-        if name != base && derived::split(&name).0 == base && trash_retention_s != retention_s {
+        let (own_base, _) = derived::split(&name);
+        let is_derived = name != base && own_base == base;
+        // A class with 0 objects gets its note too: only the root cell's objects are counted, so it may be in use.
+        if is_derived && trash_retention_s != retention_s {
             output::note(&format!(
                 "the {} objects of class {name} keep their own trash retention; `mooseng file class --set {wanted} -r DIR` gives a tree the new one",
                 objects.unwrap_or(0)
@@ -175,6 +178,7 @@ fn note_other_retentions(target: &Target, base: &str, retention_s: u32) -> anyho
     Ok(())
 }
 
+/// Stores a class and prints the result. `change` names the class to change; an empty name creates one.
 fn put(
     target: &Target,
     change: &str,
@@ -205,7 +209,7 @@ fn put(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Creates a class, or changes the one named `change`. Returns the resulting class, also for a dry run.
+/// Changes the class named `change`, or creates one if that is empty. Returns the resulting class, also for a dry run.
 pub(super) fn send(
     masters: &Masters,
     change: &str,

@@ -1,4 +1,6 @@
 //! The display form of a class, for both tables and JSON.
+//!
+//! A *state* is one of the stages for which a class can have a goal: create, keep, archive or trash.
 
 use mooseng_protocol::pb;
 use serde::Serialize;

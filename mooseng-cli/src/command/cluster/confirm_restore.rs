@@ -38,6 +38,7 @@ pub(super) fn run(target: &Target, args: &ConfirmArgs) -> anyhow::Result<ExitCod
     let mut held = Confirmed::default();
     let unanswered = cells.each(|masters| {
         let health = admin::call_leader(masters, &pb::ChunkHealthRequest {})?;
+        // The leader suspends deletions while its cell has an unconfirmed restore.
         if health.holds_deletions {
             if held.report.is_none() {
                 let report = if args.json { restore_report::summary } else { restore_report::print_summary };

@@ -53,7 +53,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let machine = Machine::this();
     let choices = args.security.read()?;
     let node = args.node.node(&machine, node::roles(&args.role)?, address::own)?;
-    let own = &node.master.as_ref().context("the node has no master")?.announced;
+    let own_address = &node.master.as_ref().context("the node has no master")?.announced;
     let setup = Setup::open(machine.clone(), "init")?;
     let files: Vec<_> =
         Role::ALL.into_iter().flat_map(|role| [machine.config(role), machine.key(role)]).collect();
@@ -70,7 +70,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let keys = Keyring::derive(key.bytes());
     let membership = Membership {
         cluster_id: machine.configured(Role::Client)?.map_or_else(new_cluster_id, |config| config.cluster_id),
-        masters: vec![pb::JoinPeer { id: 1, name: "master-1".into(), address: own.to_string() }],
+        masters: vec![pb::JoinPeer { id: 1, name: "master-1".into(), address: own_address.to_string() }],
         detours: Vec::new(),
         master_id: 1,
         copies: Some(args.copies),
@@ -83,7 +83,8 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     setup.forbid_bootstrap()?;
     let region = node.region.clone().unwrap_or_default();
     let client = (machine.certificate(Role::Client), host::name());
-    if choices.apply(&masters, &[region], &[client])? {
+    let uses_tls = choices.apply(&masters, &[region], &[client])?;
+    if uses_tls {
         provision::write_authorities(&masters, &machine.authorities())?;
         setup.use_client_certificate()?;
     }
@@ -91,8 +92,8 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let token = token::create_default(&masters, keys.of(Role::Admin))?;
     setup.end()?;
 
-    if own.is_loopback() {
-        output::note(&format!("no other machine can join, because none can reach {own}"));
+    if own_address.is_loopback() {
+        output::note(&format!("no other machine can join, because none can reach {own_address}"));
     }
     let created = Created { cluster_id: membership.cluster_id, daemons, token };
     if args.node.json {

@@ -65,6 +65,7 @@ struct ExcludedMaster {
 
 impl PlanReport {
     fn new(config: &Config, plan: &Plan) -> Self {
+        let (last_index, last_term) = plan.last;
         let excluded = plan.left_out.iter();
         let excluded = excluded
             .map(|master| ExcludedMaster { name: master.name.clone(), address: master.address.clone() });
@@ -74,8 +75,8 @@ impl PlanReport {
             keeps_members: plan.keeps_members,
             master: plan.id.number(),
             name: config.name.clone(),
-            last_index: plan.last.0,
-            last_term: plan.last.1,
+            last_index,
+            last_term,
             last_time: plan.stamp.map(output::time),
             applied_index: plan.applied,
             committed_index: plan.committed,
@@ -135,10 +136,13 @@ impl PlanReport {
             ));
         }
         lines.push(if self.cell == 0 && !self.keeps_members {
-format!("Excluded masters: {names}. Never restart them with their current data directories.")
-} else {
-format!("These masters lose their copy of cell {}, and keep their other cells: {names}. Restart them only where they can reach this master.", self.cell)
-});
+            format!("Excluded masters: {names}. Never restart them with their current data directories.")
+        } else {
+            format!(
+                "These masters lose their copy of cell {}, and keep their other cells: {names}. Restart them only where they can reach this master.",
+                self.cell
+            )
+        });
         lines
     }
 }
@@ -206,9 +210,11 @@ fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     addresses.sort();
     addresses.dedup();
     let key = Keyring::derive(config.secret.bytes()).of(Role::Admin).clone();
+    // If no other master reports a status, the group counts as down.
     let Ok(status) = admin::cluster_status(&admin::masters_at(addresses, key).with_cell(plan.cell)) else {
         return Ok(());
     };
+    // Masters of another cluster at these addresses cannot revive the group.
     if status.cluster_id != plan.cluster.to_string() {
         return Ok(());
     }

@@ -2,6 +2,9 @@
 //!
 //! Each daemon restarts itself on request (`mooseng_env::restart`). The command changes nothing else, so it can be
 //! interrupted at any point. The chunkservers of one process restart together.
+//!
+//! A *hazard* is a reason not to restart a daemon yet, such as a master that is down. An *instance* is the random
+//! number by which a daemon's process identifies itself; it changes with each start.
 
 mod hazard;
 
@@ -55,7 +58,7 @@ struct Step {
     role: &'static str,
     name: String,
     address: String,
-    /// The release that it runs, in the end.
+    /// The release that it runs: the old one until it has restarted.
     version: String,
     /// The time until the cluster had recovered; `None` in a dry run.
     took_ms: Option<u128>,
@@ -76,15 +79,17 @@ struct Rollout {
     masters: Masters,
     /// The ids of the hazards that are not waited for.
     accepted: BTreeSet<String>,
-    /// Whether some process runs several chunkservers.
+    /// Whether some process runs several chunkservers. A restart then stops them all, so chunks that depend on one host
+    /// are a hazard.
     stops_hosts: bool,
 }
 
 pub(super) fn run(target: &Target, args: &RestartArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let no_leader = || Exit::NoLeader.error(anyhow!("there is no leader: see `mooseng status`"));
-    status.leader().ok_or_else(no_leader)?;
+    if status.leader().is_none() {
+        return Err(Exit::NoLeader.error(anyhow!("there is no leader: see `mooseng status`")));
+    }
     let mut rollout = Rollout {
         masters: admin::with_discovered(masters, &status),
         accepted: BTreeSet::new(),
@@ -95,6 +100,7 @@ pub(super) fn run(target: &Target, args: &RestartArgs) -> anyhow::Result<ExitCod
     let accepted = rollout.check(&status, args.force)?;
     for at in 0..steps.len() {
         if at > 0 && steps[at - 1].instance == steps[at].instance {
+            // This server is in the same process as the previous one, and has restarted with it.
             steps[at].version = steps[at - 1].version.clone();
             steps[at].took_ms = steps[at - 1].took_ms;
         } else if !args.dry_run {
@@ -156,7 +162,8 @@ impl Rollout {
         let mut accepted = Vec::new();
         if force {
             accepted = self.accept(status)?;
-            // The leader counts the chunks of a dead server only moments after its death.
+            // The leader needs a moment to count the chunks of a server that has just died. If that reveals further
+            // hazards, they are accepted too.
             if self.wait_for_health(ASSESSMENT_LAG, ASSESSMENT_LAG).is_ok() {
                 return Ok(accepted);
             }
@@ -188,8 +195,9 @@ impl Rollout {
         Ok(texts)
     }
 
-    /// Returns the hazards of all cells, and the number of chunks that await assessment. `committed` keeps each cell's
-    /// commit index from the first call that learns it.
+    /// Returns the hazards of all cells, and the number of changed chunks that the leaders have yet to assess.
+    /// `committed` keeps the first commit index that was seen for each cell, so that repeated calls give a lagging
+    /// master a fixed target.
     fn assess(
         &self,
         status: &ClusterStatus,
@@ -221,7 +229,8 @@ impl Rollout {
         Ok((found, marked))
     }
 
-    /// Restarts the first of the remaining daemons, or the next if it has become the leader.
+    /// Restarts the first of the remaining daemons, and waits for the cluster to recover. If that daemon has become the
+    /// leader, it moves to the end of `remaining`, and the next one is restarted.
     fn advance(&self, remaining: &mut [Step], timeout: Duration) -> anyhow::Result<()> {
         let status = admin::cluster_status(&self.masters)?;
         if status.leader().is_some_and(|leader| leader.address == remaining[0].address) {
@@ -230,13 +239,14 @@ impl Rollout {
         let step = &mut remaining[0];
         let clock = SystemClock::default();
         step.version = self.restart(step, timeout)?;
-        // Only the absence of a chunkserver costs copies.
+        // Chunks lose copies only while a chunkserver is away, so a master leaves none to assess.
         let lag = if step.role == "master" { Duration::ZERO } else { ASSESSMENT_LAG };
         self.wait_for_health(timeout, lag).context("the cluster has not recovered")?;
         step.took_ms = Some(clock.monotonic().as_millis());
         Ok(())
     }
 
+    /// Asks a daemon to restart if it is still this `instance`. With 0, it only reports its instance and version.
     fn ask(&self, role: &str, address: &str, instance: u64) -> Result<pb::RestartReply, CallError> {
         let role = if role == Role::Master.name() { Role::Master } else { Role::Chunkserver };
         self.masters.call_node(role, address, &pb::RestartRequest { instance }, CALL_TIMEOUT)
@@ -254,7 +264,7 @@ impl Rollout {
                 Ok(reply) if !reply.refusal.is_empty() => {
                     bail!("it keeps running, because of {}", reply.refusal)
                 }
-                // It has taken the request.
+                // The daemon has accepted the request, so the further calls only poll it.
                 Ok(_) => wanted = 0,
                 Err(error) if error.is_retryable() => {}
                 Err(error) => return Err(error.into()),
@@ -264,8 +274,9 @@ impl Rollout {
         }
     }
 
-    /// Waits until only accepted hazards are left, and every master has applied what was committed at the start. While
-    /// chunks change, that must hold for `lag`.
+    /// Waits until only accepted hazards are left, and every master has applied what was committed at the start. If
+    /// changed chunks await assessment, the cluster must stay in that state for `lag`. A hazard after `limit` is an
+    /// error.
     fn wait_for_health(&self, limit: Duration, lag: Duration) -> anyhow::Result<()> {
         let clock = SystemClock::default();
         let progress = output::Progress::new("waiting for the cluster", "checks");
@@ -280,11 +291,15 @@ impl Rollout {
             });
             let now = clock.monotonic();
             match checked {
+                // No chunk awaits assessment.
+                Ok(0) => return Ok(()),
                 // A chunk that was written moments ago may lack a copy without being counted yet.
-                Ok(marked) if marked == 0 || now >= *healthy_since.get_or_insert(now) + lag => {
-                    return Ok(());
+                Ok(_) => {
+                    let since = *healthy_since.get_or_insert(now);
+                    if now >= since + lag {
+                        return Ok(());
+                    }
                 }
-                Ok(_) => {}
                 Err(why) if now > limit => return Err(why),
                 Err(why) => {
                     healthy_since = None;

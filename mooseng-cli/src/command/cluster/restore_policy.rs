@@ -1,4 +1,7 @@
 //! `mooseng cluster restore-policy`: hands a chunkserver's policy record to a master that it cannot verify.
+//!
+//! The *record* is the encrypted copy of the latest security policy that chunkservers store. Restored masters can
+//! regain the policy from it; see `docs/design/restore.md`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -37,6 +40,8 @@ pub(super) fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
         .with_context(|| format!("{shown} has no policy record: use the identity file of a chunkserver"))?;
     let clock = SystemClock::default();
     let mut reinstated = false;
+    // A master accepts the record until it has applied it, and rejects it from then on. A rejection after an acceptance
+    // therefore means success, and one at the first attempt that the master does not need the record.
     loop {
         match FrameStream::send_record(&args.to, &tls::unverified_client_config(), &policy, TIMEOUT) {
             Ok(()) if clock.monotonic() < TIMEOUT => reinstated = true,

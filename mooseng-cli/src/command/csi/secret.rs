@@ -56,19 +56,18 @@ pub(super) fn print(target: &Target, args: &SecretArgs) -> Result<()> {
 fn export(masters: &Masters, cells: &Cells, args: &SecretArgs) -> Result<Export> {
     let name = &args.export;
     let path = admin::from_root(cells, &args.path)?;
-    ensure!(
-        cells.junction_at(&path).is_none_or(|junction| junction.primary != 0),
-        "a shared directory has neither quotas nor snapshots: choose another directory"
-    );
+    let is_shared = cells.junction_at(&path).is_some_and(|junction| junction.primary == 0);
+    ensure!(!is_shared, "a shared directory has neither quotas nor snapshots: choose another directory");
     let root = directory::find(cells, &path, None)?;
-    let Some(old) = list::fetch(masters)?.0.into_iter().find(|export| export.name.eq_ignore_ascii_case(name))
-    else {
+    let (exports, _) = list::fetch(masters)?;
+    let Some(old) = exports.into_iter().find(|export| export.name.eq_ignore_ascii_case(name)) else {
         return put::send(masters, &Export { squash: Squash::None, ..Export::new(name, &path, root) }, false);
     };
-    // An export below a junction names its root in the junction's first cell.
-    let first = cells.junction_at(&path).map_or(0, |junction| junction.id);
+    // An export below a junction refers to its root in the junction's first cell, whose number is the junction's id.
+    // `root` may come from another cell of that junction, so only the inodes' numbers within their cells are compared.
+    let first_cell = cells.junction_at(&path).map_or(0, |junction| junction.id);
     ensure!(
-        u32::from(old.cell.raw()) == first && old.root.count() == root.count(),
+        u32::from(old.cell.raw()) == first_cell && old.root.count() == root.count(),
         "export {name} has another directory: choose another name with --export"
     );
     ensure!(

@@ -14,7 +14,8 @@ use crate::output::{self, Progress};
 
 /// The entries that are measured together.
 const BATCH: usize = 1024;
-/// The longest files that are measured for each line of output. Holes and classes change their order.
+/// The files that are measured for each line of output. They are preselected by length, with this margin because holes
+/// and storage classes can make a shorter file take more space.
 const FILES_PER_LINE: usize = 10;
 
 /// The largest entries so far, and those that remain to be measured. Each list is bounded.
@@ -34,6 +35,7 @@ pub(super) fn entries<'a>(
     skipped: &mut Skipped,
 ) -> Result<Vec<(Totals, Object)>> {
     let source = access.source(directory)?;
+    // These are the cells whose leaders have not reported recently. Looking up their directories could block.
     let silent = access.silent_below(directory)?;
     let cell = |object: &Object| InodeId::from_raw(object.stat.ino()).cell();
     let is_wanted = |object: &Object| {

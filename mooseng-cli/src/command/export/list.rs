@@ -50,18 +50,19 @@ pub(super) fn run(masters: &Masters, args: &ListArgs) -> anyhow::Result<()> {
     let mut rows = vec![
         [CLIENT_KEY_NAME, "/", "writable", "none", "any address", client_key].map(String::from).to_vec(),
     ];
-    let mut silent = Vec::new();
+    // After one failure in a cell, its other exports are not checked, and show as unknown.
+    let mut failed_cells = Vec::new();
     for export in &exports {
-        let found =
-            (!silent.contains(&export.cell)).then(|| directory::state(&cells, export)).and_then(|found| {
-                let context =
-                    |error: anyhow::Error| error.context(format!("check the directory of {}", export.name));
-                found
-                    .map_err(context)
-                    .inspect_err(output::error)
-                    .inspect_err(|_| silent.push(export.cell))
-                    .ok()
-            });
+        let mut found = None;
+        if !failed_cells.contains(&export.cell) {
+            match directory::state(&cells, export) {
+                Ok(state) => found = Some(state),
+                Err(error) => {
+                    output::error(&error.context(format!("check the directory of {}", export.name)));
+                    failed_cells.push(export.cell);
+                }
+            }
+        }
         let (state, shown) = match &found {
             Some(State::InPlace) => ("active", "active".into()),
             Some(State::Moved(path)) => ("moved", format!("active, now at {}", view::path(path))),

@@ -118,11 +118,13 @@ impl Options {
 pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<()> {
     let name = &args.name;
     let dry_run = args.options.dry_run;
+    // The options are checked before any call to the masters. The real path and root are filled in below.
     let mut export = Export::new(name, b"/", InodeId::ROOT);
     args.options.apply(&mut export)?;
     let masters = admin::masters(target)?;
     let cells = Cells::open(target)?;
-    let taken = list::fetch(&masters)?.0.into_iter().find(|export| export.name.eq_ignore_ascii_case(name));
+    let (exports, _) = list::fetch(&masters)?;
+    let taken = exports.into_iter().find(|export| export.name.eq_ignore_ascii_case(name));
     if let Some(Export { name, .. }) = taken {
         anyhow::bail!(
             "export {name} exists: change it, or get another credential with `{}`",
@@ -160,7 +162,8 @@ pub(super) fn change(masters: &Masters, args: &ChangeArgs) -> anyhow::Result<()>
     let name = &args.name;
     let dry_run = args.options.dry_run;
     Export::check_name(name).map_err(|error| Exit::Usage.error(error.into()))?;
-    let old = list::fetch(masters)?.0.into_iter().find(|export| export.name == *name);
+    let (exports, _) = list::fetch(masters)?;
+    let old = exports.into_iter().find(|export| export.name == *name);
     let old = old.with_context(|| format!("there is no export {name}: see `mooseng export list`"))?;
     let mut export = Export { read_only: old.read_only && !args.writable, ..old.clone() };
     if args.any_network {

@@ -50,6 +50,7 @@ pub(super) fn run(masters: &Masters, args: &RemoveArgs) -> anyhow::Result<()> {
         true => ("revoke the client key".to_owned(), "the client key"),
         false => (format!("remove export {name}"), "a credential of this export"),
     };
+    // A dry run comes first, so that the user is not asked to confirm a request that the leader refuses.
     remove(true)?;
     if !args.dry_run {
         if !args.yes {

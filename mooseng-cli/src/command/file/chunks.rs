@@ -120,6 +120,8 @@ pub(super) fn check(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCo
             all_healthy &= file.healthy;
             file.print_check(args.json)?;
         }
+        // A chunk may only seem unhealthy while the leader is still counting. Asking about that needs a named cluster
+        // and its key.
         if !all_healthy && !is_counting && access.is_named() {
             is_counting = !admin::chunk_health(&access.owner(&object)?)?.complete;
         }

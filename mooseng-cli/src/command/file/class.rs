@@ -47,7 +47,7 @@ struct Changed<'a> {
     objects: u64,
     /// Those that had another class.
     changed: u64,
-    /// Those that keep their trash retention, in a class that is derived from `class`.
+    /// Those that keep their trash retention, by getting a class derived from `class`, such as `gold.trash-24h`.
     retained: u64,
 }
 
@@ -67,7 +67,9 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
             visit(&[root], &mut skipped)?;
         }
     }
-    if let Some((class, done)) = args.set.as_ref().zip(assignment.filter(|assignment| assignment.objects > 0))
+    if let Some(class) = &args.set
+        && let Some(done) = assignment
+        && done.objects > 0
     {
         let Assignment { objects, changed, retained, .. } = done;
         let dry_run = args.dry_run;

@@ -30,7 +30,7 @@ pub(crate) enum Stat {
     Mount(fs::Metadata),
     /// From the client library.
     Library(Metadata),
-    /// A directory's inode number, which is all that the masters tell an administrator.
+    /// A directory's inode number, which is all that the masters report to an administrator.
     Directory(u64),
 }
 

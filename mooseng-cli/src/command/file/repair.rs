@@ -46,11 +46,12 @@ struct Repaired<'a> {
 pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode> {
     let access = Access::new(target);
     let mut progress = Progress::new("repairing", "files");
-    let mut done = true;
+    let mut all_repaired = true;
     for (number, path) in (0..).zip(&args.paths) {
         progress.update(number, Some(args.paths.len() as u64));
         let object = access.object(path)?;
         let file = File::query(&access, &object)?;
+        // A chunk is readable from one copy or, if it is erasure-coded, from as many shards as it has data shards.
         let bad: Vec<_> = file.chunks.iter().filter(|chunk| chunk.live < chunk.data_shards.max(1)).collect();
         if bad.is_empty() && !args.json {
             let verdict =
@@ -78,7 +79,7 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
                 }
                 Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),
                 Err(error) => {
-                    done = false;
+                    all_repaired = false;
                     (None, format!("{error:#}"))
                 }
             };
@@ -103,5 +104,5 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
             output::line(&format!("{}, chunk {index}: {what}{message}", output::printable(&file.path)));
         }
     }
-    Ok(if done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_repaired { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

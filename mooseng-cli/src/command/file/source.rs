@@ -43,7 +43,8 @@ pub(super) fn connect(target: &Target, masters: &Masters) -> Result<FileSystem> 
     Ok(files)
 }
 
-/// Fails unless a client's root directory is that of the file system, where its paths would mean other objects.
+/// Fails unless a client's root directory is that of the file system. In a client that is confined to an export, a path
+/// from the file system root would name another object.
 pub(in crate::command) fn require_whole(root: u64) -> Result<()> {
     ensure!(
         root == InodeId::ROOT.raw(),

@@ -62,7 +62,7 @@ fn parse_rate(text: &str, parse: fn(&str) -> anyhow::Result<u64>) -> anyhow::Res
 }
 
 fn bandwidth(text: &str) -> anyhow::Result<u64> {
-    // Read as bytes, such a rate would be eight times what its author has probably meant.
+    // A rate such as `100Mb/s` probably means bits. Read as bytes, it would allow eight times as much.
     let is_in_bits = ["Kb", "Mb", "Gb"].iter().any(|unit| text.contains(unit));
     ensure!(!is_in_bits, "a bandwidth is in bytes: write MB/s or MiB/s, and divide a rate in bits by 8");
     parse_rate(text, units::rate)
@@ -76,10 +76,8 @@ fn requests(text: &str) -> anyhow::Result<u64> {
 fn check_selector(typed: &str) -> anyhow::Result<()> {
     let first = typed.split('/').next().unwrap_or_default();
     ensure!(first != "." && first != "..", "give the absolute path of the mount point");
-    ensure!(
-        first == typed || first.parse::<IpAddr>().is_err(),
-        "a limit cannot select a network: give one address or host, or limit an export"
-    );
+    let is_network = first != typed && first.parse::<IpAddr>().is_ok();
+    ensure!(!is_network, "a limit cannot select a network: give one address or host, or limit an export");
     Ok(())
 }
 

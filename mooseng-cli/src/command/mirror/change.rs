@@ -84,7 +84,7 @@ fn print(
     Ok(())
 }
 
-fn pace(info: &pb::CellInfo) -> String {
+fn describe_rounds(info: &pb::CellInfo) -> String {
     let every = time::show(Duration::from_millis(info.interval_ms));
     match info.bandwidth_limit {
         0 => format!("a round every {every}, without a bandwidth limit"),
@@ -131,7 +131,7 @@ pub(super) fn add(
         junction,
         &info,
         &reply.notes,
-        &format!("{done}, with the voters {voters} and {}", pace(&info)),
+        &format!("{done}, with the voters {voters} and {}", describe_rounds(&info)),
     )?;
     if !which.dry_run && !which.json {
         output::note("mounts use the mirror after its first round: see `mooseng mirror status`");
@@ -154,7 +154,7 @@ pub(super) fn set(target: &Target, SetArgs { which, settings }: &SetArgs) -> any
     let reply = admin::call_leader(&cells.masters(CellId::ROOT), &request)?;
     let info = reply.cells.first().context("the leader has named no cell")?;
     let verb = if which.dry_run { "would have" } else { "has" };
-    print(which, junction, info, &reply.notes, &format!("{verb} {}", pace(info)))
+    print(which, junction, info, &reply.notes, &format!("{verb} {}", describe_rounds(info)))
 }
 
 pub(super) fn remove(target: &Target, RemoveArgs { which, force, yes }: &RemoveArgs) -> anyhow::Result<()> {
@@ -168,6 +168,7 @@ pub(super) fn remove(target: &Target, RemoveArgs { which, force, yes }: &RemoveA
     );
     let request = |dry_run| pb::RemoveCellRequest { cell: info.cell, force: *force, dry_run };
     if *force && !which.dry_run && !yes {
+        // A dry run comes first, so that the user is not asked to confirm a request that the leader refuses.
         admin::call_leader(&masters, &request(true))?;
         confirm(&Summary::new(&junction.path, info))?;
     }

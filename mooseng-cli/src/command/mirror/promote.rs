@@ -1,4 +1,7 @@
 //! `mooseng mirror promote`. The masters carry out a promotion by themselves once it is logged; the command only waits.
+//!
+//! In a *planned* promotion, the primary stops its writes and sends its last changes to the mirror. A *forced* one
+//! needs only the mirror, which then has the primary's state as of its *recovery point*.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -51,9 +54,9 @@ pub(super) fn run(target: &Target, args: &PromoteArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
     let which = &args.which;
     let (junction, info) = which.find(&cells)?;
-    let of = |cell: u32| Ok::<_, anyhow::Error>(cells.masters(CellId::from_raw(cell.try_into()?)));
-    let mirror = of(info.cell)?;
-    let primary = of(junction.primary)?;
+    let masters_of = |cell: u32| Ok::<_, anyhow::Error>(cells.masters(CellId::from_raw(cell.try_into()?)));
+    let mirror = masters_of(info.cell)?;
+    let primary = masters_of(junction.primary)?;
     let request = |dry_run| pb::PromoteRequest { cell: info.cell, force: args.force, dry_run };
     let title = format!("the cell in {}", output::printable(&info.region));
 
@@ -64,6 +67,7 @@ pub(super) fn run(target: &Target, args: &PromoteArgs) -> anyhow::Result<()> {
         }
         _ => error,
     })?;
+    // `is_primary` means that the mirror was already promoted before this request.
     let is_change = !reply.is_primary;
     if args.force && is_change && !which.json {
         output::line(&recovery_point(&reply));
@@ -78,7 +82,7 @@ pub(super) fn run(target: &Target, args: &PromoteArgs) -> anyhow::Result<()> {
             catch_up(&primary, info.cell)?;
         }
         let started = admin::call_leader(deciding, &request(false))?;
-        // A repeated request finds the promotion done, and no longer knows its recovery point.
+        // If the promotion was already done, the reply has no recovery point, so that of the dry run is kept.
         reply = if started.is_primary {
             pb::PromoteReply { generation: started.generation, ..reply }
         } else {
@@ -171,12 +175,14 @@ fn catch_up(primary: &Masters, cell: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Waits until the old primary names `cell` as the primary. Fails if the promotion was aborted or overtaken.
 fn await_handover(primary: &Masters, cell: u32) -> anyhow::Result<()> {
     let is_done = poll("waiting for the mounts to flush and for the last round", || {
         let reply = admin::call_leader(primary, &pb::GetRoleRequest {}).context(
             "the promotion continues or aborts once the primary has a leader: see `mooseng mirror status`",
         )?;
         let role = reply.role.unwrap_or_default();
+        // `successor` names the mirror while its planned promotion is under way.
         if role.primary == cell || role.successor == cell {
             return Ok(role.primary == cell);
         }
@@ -192,12 +198,14 @@ fn await_handover(primary: &Masters, cell: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Waits until the mirror is the primary and accepts writes.
 fn await_takeover(mirror: &Masters, cell: u32, generation: u64) -> anyhow::Result<()> {
     let pending =
         "the promotion is logged, and takes effect when the mirror completes it: see `mooseng mirror status`";
     let is_done = poll("waiting for the mirror to take over", || {
         let role =
             admin::call_leader(mirror, &pb::GetRoleRequest {}).context(pending)?.role.unwrap_or_default();
+        // Of two promotions, the one with the greater pair of generation and cell is in force.
         let is_superseded = (role.generation, role.primary) > (generation, cell) && role.primary != cell;
         ensure!(!is_superseded, "cell {} was promoted meanwhile, and is the primary", role.primary);
         Ok(role.primary == cell && !role.read_only)

@@ -28,7 +28,8 @@ impl PrivateMount {
     pub(crate) fn start(target: &Target, access: Access) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let mut source = ":/".to_owned();
-        // Dropping a temporary directory would remove everything below it, so it is removed as an empty one.
+        // Dropping a `TempDir` would delete everything below it, which would be the cluster's files if it were still
+        // mounted. `remove_dir` below removes only an empty directory.
         let point = directory.keep();
         let mounted = select_cluster(target, &mut source).and_then(|mut options| {
             let mode = match access {
@@ -37,6 +38,8 @@ impl PrivateMount {
             };
             options.push(format!("{mode},mirrors=false,consistency=strong,log_file=/dev/null"));
             Request { source: &source, mount_point: &point, options: &options }.start_daemon("--detach")?;
+            // This descriptor keeps the mount usable after the lazy unmount. Its error is checked only afterwards, so
+            // that a failure leaves nothing mounted.
             let root = File::open(&point);
             mooseng_client::unmount_unsynced(&point, UnmountMode { lazy: true, force: false })?;
             Ok(root?)

@@ -23,12 +23,13 @@ pub(crate) struct FurtherArgs {
 /// A value of `--other-address`.
 #[derive(Clone, Debug)]
 pub(crate) struct OtherAddress {
-    /// The only daemon that has it.
+    /// The only daemon that has it; `None` for both.
     role: Option<Role>,
     address: Address,
 }
 
 fn storage_address(text: &str) -> anyhow::Result<Address> {
+    // Port 0 stands for an address without a port.
     let address = Address::parse(text, 0)?;
     ensure!(address.port() == 0, "leave out the port: a daemon has the same one in both networks");
     Ok(address)

@@ -152,6 +152,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
 pub(super) fn prefer(target: &Target, args: &PreferArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let region = args.region.as_ref().map(|name| find(&listed(&masters)?, name)).transpose()?;
+    // An empty name removes the preference.
     let preferred = Some(region.unwrap_or_default());
     send(&masters, pb::ChangeRegionsRequest { preferred, ..Default::default() }, &args.common)
 }
@@ -203,7 +204,8 @@ fn send(masters: &Masters, request: pb::ChangeRegionsRequest, common: &Common) -
 fn listed(masters: &Masters) -> anyhow::Result<BTreeSet<String>> {
     let mut status = admin::region_status(masters)?;
     if !status.from_leader {
-        // Wait for an election, so that no change is judged by an outdated list.
+        // This master's list may be outdated. Only a leader answers the next call, which therefore waits for an
+        // election.
         admin::chunk_health(masters)?;
         status = admin::region_status(masters)?;
     }
@@ -213,9 +215,12 @@ fn listed(masters: &Masters) -> anyhow::Result<BTreeSet<String>> {
 /// Returns the known name that is equal to `typed`, or else the only one that differs from it in letter case.
 fn resolve(known: &BTreeSet<String>, typed: &str) -> Option<String> {
     let typed = typed.trim();
+    if let Some(name) = known.get(typed) {
+        return Some(name.clone());
+    }
     let mut similar = known.iter().filter(|name| name.eq_ignore_ascii_case(typed));
-    match (known.get(typed), similar.next(), similar.next()) {
-        (Some(name), ..) | (None, Some(name), None) => Some(name.clone()),
+    match (similar.next(), similar.next()) {
+        (Some(only), None) => Some(only.clone()),
         _ => None,
     }
 }

@@ -126,9 +126,10 @@ fn silent_cells(masters: &Masters, status: &admin::ClusterStatus) -> anyhow::Res
 pub(crate) fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
     let clock = SystemClock::default();
     let mut progress = Progress::new("draining", "copies");
-    let mut first = None;
-    let mut all_answered = Duration::ZERO;
-    let mut unchanged = (None, 0);
+    let mut initial_copies = None;
+    let mut all_answered_at = Duration::ZERO;
+    let mut last_copies = None;
+    let mut polls_unchanged = 0;
     loop {
         let status = admin::cluster_status(masters)?;
         let Some(server) = status.servers.iter().find(|server| server.id == id) else {
@@ -141,21 +142,22 @@ pub(crate) fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
             return Ok(());
         }
         match silent_cells(masters, &status) {
-            Ok(Some(why)) if clock.monotonic() > all_answered + SILENCE_MAX => {
+            Ok(Some(why)) if clock.monotonic() > all_answered_at + SILENCE_MAX => {
                 return Err(
                     Exit::NoLeader.error(anyhow!("{why}; the server is still draining: see mooseng health"))
                 );
             }
             Ok(Some(_)) => {}
-            // An election in the root cell does not end the wait.
-            Ok(None) | Err(_) => all_answered = clock.monotonic(),
+            // An error counts like an answer, so that an election in the root cell does not end the wait.
+            Ok(None) | Err(_) => all_answered_at = clock.monotonic(),
         }
         if let Some(copies) = server.chunks {
-            let first = *first.get_or_insert(copies);
-            progress.update(first.saturating_sub(copies), Some(first));
+            let total = *initial_copies.get_or_insert(copies);
+            progress.update(total.saturating_sub(copies), Some(total));
         }
-        unchanged = (server.chunks, if unchanged.0 == server.chunks { unchanged.1 + 1 } else { 0 });
-        if unchanged.1 == POLLS_UNTIL_NOTE {
+        polls_unchanged = if last_copies == server.chunks { polls_unchanged + 1 } else { 0 };
+        last_copies = server.chunks;
+        if polls_unchanged == POLLS_UNTIL_NOTE {
             output::note(
                 "the drain makes no progress; it needs a leader and space on other chunkservers: see `mooseng status`",
             );

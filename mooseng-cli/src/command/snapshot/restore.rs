@@ -1,4 +1,8 @@
 //! `mooseng snapshot restore`.
+//!
+//! The masters can restore a whole directory by themselves. Any other restore is made with system calls on a mount,
+//! which is a temporary one for a path from the file system root. Each restore first takes a *safety* snapshot of the
+//! present state.
 
 use std::ffi::OsStr;
 use std::io;
@@ -58,8 +62,10 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> Result<()> {
     if trees.has_snapshot(&in_cell, &args.name)? {
         return restore_unmounted(args, &trees, &in_cell);
     }
-    // The masters know a directory of a snapshot by its inode, and only a mount can look up the path there.
+    // This fails if the path is in a cell without a leader, for which a mount would wait.
     cells.silent_below(&args.path)?;
+    // The path has no such snapshot of its own, so it must be looked up in the snapshot of a directory above it. Only a
+    // mount can do that: the masters find a directory in a snapshot by its inode, not by its path.
     let mount = match PrivateMount::start(target, Access::ReadWrite) {
         Ok(mount) => mount,
         // A machine without FUSE can still return a directory to its own earlier state.
@@ -90,6 +96,7 @@ fn restore_unmounted(args: &RestoreArgs, trees: &Trees, directory: &[u8]) -> Res
 
 fn restore_mounted(target: &Target, args: &RestoreArgs, mounted: Mounted<'_>) -> Result<()> {
     let plan = mounted.snapshot.plan()?;
+    // The snapshot belongs to the directory this many levels above the path.
     let depth = mounted.snapshot.below().iter().count();
     if depth > 0 {
         let directory = output::path(above(mounted.shown, depth));
@@ -108,6 +115,7 @@ fn restore_mounted(target: &Target, args: &RestoreArgs, mounted: Mounted<'_>) ->
     let terminal = Terminal::new("restoring");
     if plan == Plan::SameDirectory {
         match trees.restore(&in_cell, &args.name, &terminal) {
+            // The masters cannot do this restore, so it falls back to the system calls below.
             Err(error) if error.needs_mount() => {}
             result => {
                 drop(terminal);
@@ -116,9 +124,11 @@ fn restore_mounted(target: &Target, args: &RestoreArgs, mounted: Mounted<'_>) ->
             }
         }
     }
-    // A user who names a renamed directory wants its old files, and not its removal.
+    // If the snapshot lacks the path but the masters find the directory's inode there, the directory was renamed. The
+    // user then wants its old files, and not its removal.
+    let is_renamed = plan == Plan::Remove && trees.check_restore(&in_cell, &args.name).is_ok();
     ensure!(
-        plan != Plan::Remove || trees.check_restore(&in_cell, &args.name).is_err(),
+        !is_renamed,
         "the snapshot has {} under another path: move it back first, or restore a directory above it",
         output::path(mounted.shown)
     );
@@ -131,6 +141,7 @@ fn restore_mounted(target: &Target, args: &RestoreArgs, mounted: Mounted<'_>) ->
 /// Returns the directory that is this many levels above a path.
 fn above(path: &Path, levels: usize) -> &Path {
     match path.ancestors().nth(levels) {
+        // The prefix `:/` marks a path from the file system root, and `ancestors` drops its slash.
         Some(directory) if directory == Path::new(":") => Path::new(":/"),
         directory => directory.unwrap_or(path),
     }
@@ -158,7 +169,8 @@ fn take_snapshot(masters: &Masters, directory: &Path, local: &Path, prefix: &str
     let directory = directory.as_os_str().as_bytes();
     let mut name = snapshot::dated_name(prefix, SystemClock::default().wall());
     loop {
-        if Snapshot::covering(local, &name).is_err() {
+        let is_free = Snapshot::covering(local, &name).is_err();
+        if is_free {
             let Err(error) = masters.create_snapshot(directory, &name, output::note) else { return Ok(name) };
             // The restore of another path may have taken the name just now.
             if !Trees::new(masters.clone()).has_snapshot(directory, &name)? {

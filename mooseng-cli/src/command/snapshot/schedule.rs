@@ -77,6 +77,7 @@ fn of_cell(masters: &Masters, rows: &mut Vec<Row>) -> Result<()> {
     let mut after = 0;
     loop {
         let page = admin::call_leader(masters, &pb::ListSchedulesRequest { after })?.schedules;
+        // The page and the map of its paths are both in the order of the inodes, so they can be zipped.
         let paths = super::list::paths(masters, page.iter().flat_map(|schedule| &schedule.root))?;
         let Some(last) = paths.keys().next_back() else { return Ok(()) };
         after = *last;
@@ -86,10 +87,12 @@ fn of_cell(masters: &Masters, rows: &mut Vec<Row>) -> Result<()> {
     }
 }
 
-/// Moves the schedules of a former primary to its successor. Those that stay become overdue.
+/// Moves the schedules of a former primary to the mirror that was promoted. A schedule that stayed behind would become
+/// overdue.
 pub(in crate::command) fn hand_over(from: &Masters, to: &Masters) -> Result<()> {
     loop {
-        // Masters of an earlier release refuse the request, and have none.
+        // Moved schedules leave the list, so the first page is read until it is empty. An error counts as an empty
+        // page, because masters of an earlier release refuse the request, and have no schedules.
         let page =
             admin::call_leader(from, &pb::ListSchedulesRequest { after: 0 }).unwrap_or_default().schedules;
         if page.is_empty() {
@@ -100,6 +103,7 @@ pub(in crate::command) fn hand_over(from: &Masters, to: &Masters) -> Result<()> 
             let mut moved =
                 admin::moved_directories(from, root.has_moved.then_some(root.inode).into_iter().collect())?;
             let path = moved.remove(&root.inode).map_or(root.path, Into::into);
+            // The schedule is set in the new primary first, and then removed from the old one.
             for (masters, schedule) in [(to, Some(schedule)), (from, None)] {
                 admin::call_leader(
                     masters,
@@ -149,7 +153,7 @@ pub(super) fn run(target: &Target, args: &ScheduleArgs) -> Result<()> {
     if args.json {
         output::json(&json!({ "schedules": rows }))?;
     } else {
-        let cells = |row: Row| {
+        let columns = |row: Row| {
             let counts =
                 [row.last, row.hourly, row.daily, row.weekly, row.monthly].map(|count| count.to_string());
             [&[row.path, row.cell.to_string(), mooseng_types::time::seconds(row.every_s)][..], &counts]
@@ -157,7 +161,7 @@ pub(super) fn run(target: &Target, args: &ScheduleArgs) -> Result<()> {
         };
         output::table(
             &["PATH", "CELL", "EVERY", "LAST", "HOURLY", "DAILY", "WEEKLY", "MONTHLY"],
-            &rows.into_iter().map(cells).collect::<Vec<_>>(),
+            &rows.into_iter().map(columns).collect::<Vec<_>>(),
         );
     }
     unanswered.require_none()

@@ -27,6 +27,7 @@ pub(super) struct Deleted {
     /// Whether its directory must be restored first.
     pub(super) is_parent_deleted: bool,
     pub(super) deleted: TimeNs,
+    /// When it expires from the trash.
     pub(super) end: TimeNs,
     pub(super) deleter: Author,
 }
@@ -76,9 +77,12 @@ pub(super) struct Contents {
 
 /// Lists the trash of the cells that can have entries at or below the typed paths; without paths, of all covered cells.
 pub(super) fn at(cells: &Cells, typed: &[PathBuf]) -> anyhow::Result<Contents> {
+    // A typed path may be meant literally or as an escaped name. Both readings are listed, and `select` then chooses
+    // one.
     let mut readings = Vec::new();
     for path in typed {
-        // A mount would wait for a silent cell. Its masters are still asked.
+        // If the path is in a cell whose leader has not reported recently, the mount could block, so it is skipped.
+        // That cell's masters are still asked below.
         if cells.silent_below(path).is_ok() {
             publish_removals(path);
         }
@@ -97,10 +101,14 @@ pub(super) fn at(cells: &Cells, typed: &[PathBuf]) -> anyhow::Result<Contents> {
 
 /// Whether a cell's trash is a copy of another's.
 pub(super) fn is_mirror(cells: &Cells, cell: CellId) -> bool {
-    cells.junction(cell).is_some_and(|junction| ![0, u32::from(cell.raw())].contains(&junction.primary))
+    cells.junction(cell).is_some_and(|junction| {
+        let is_shared = junction.primary == 0;
+        !is_shared && junction.primary != u32::from(cell.raw())
+    })
 }
 
-/// Returns the paths from a cell's root that cover these from the file system root; none if that takes all of the cell.
+/// Converts paths from the file system root into the filter of a request, whose paths start at the cell's root. An
+/// empty filter selects the whole cell. That is the result if a path covers the cell, or if there are too many.
 fn inside(masters: &Masters, paths: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let root = masters.full_path(b"/");
     if paths.len() > PATHS_MAX || paths.iter().any(|path| admin::is_at_or_below(&root, path)) {
@@ -114,7 +122,8 @@ fn inside(masters: &Masters, paths: &[Vec<u8>]) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Lists an object, and the directories above it.
+/// Lists the object with this inode, and the deleted directories above it. The list is empty if the object is not in
+/// the trash.
 pub(super) fn around(cells: &Cells, cell: CellId, inode: u64) -> anyhow::Result<Contents> {
     let masters = cells.masters(cell);
     let page = call_scan(&masters, &pb::ListTrashRequest { from: inode }, "listing the trash")?;
@@ -123,7 +132,10 @@ pub(super) fn around(cells: &Cells, cell: CellId, inode: u64) -> anyhow::Result<
         .first()
         .filter(|object| object.inode == inode)
         .map(|object| masters.full_path(&object.path));
-    of(cells, &Vec::from_iter(found.is_some().then_some(cell)), found.as_slice())
+    match found {
+        Some(path) => of(cells, &[cell], &[path]),
+        None => of(cells, &[], &[]),
+    }
 }
 
 /// Lists the trash of these cells: at least what is at or below the paths, and the directories above them.
@@ -139,6 +151,7 @@ fn of(cells: &Cells, wanted: &[CellId], paths: &[Vec<u8>]) -> anyhow::Result<Con
             };
             let reply = call_scan(masters, &request, "listing the trash")?;
             own.extend(reply.objects.iter().map(|object| Deleted::new(masters, object)));
+            // `next` is 0 on the last page. A cell that fails before that adds nothing to `all`.
             if reply.next <= from {
                 all.extend(own);
                 return Ok(());
@@ -149,10 +162,15 @@ fn of(cells: &Cells, wanted: &[CellId], paths: &[Vec<u8>]) -> anyhow::Result<Con
     Ok(Contents { all, paths: Vec::new(), unanswered })
 }
 
-/// Makes the mount that holds `path`, if any, send its queued removals, as it does before every request.
+/// Makes the mount that holds `path`, if any, send its queued removals, as it does before it serves `statvfs`. The path
+/// may be deleted, so the nearest directory that exists is used.
 fn publish_removals(path: &Path) {
     let whole = std::path::absolute(path).unwrap_or_default();
-    whole.ancestors().any(|above| rustix::fs::statvfs(above).is_ok());
+    for above in whole.ancestors() {
+        if rustix::fs::statvfs(above).is_ok() {
+            break;
+        }
+    }
 }
 
 /// Converts a typed path to one from the file system root. It is taken literally or as an escaped name, whichever

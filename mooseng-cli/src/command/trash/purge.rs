@@ -49,13 +49,13 @@ pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode>
         let mut progress = output::Progress::new("purging", "objects");
         let cell = |object: &Deleted| InodeId::from_raw(object.inode).cell();
         let mut done = 0;
-        for some in
+        for batch in
             found.chunk_by(|one, other| cell(one) == cell(other)).flat_map(|own| own.chunks(INODES_MAX))
         {
             progress.update(done, Some(found.len() as u64));
-            done += some.len() as u64;
-            let inodes = some.iter().map(|object| object.inode).collect();
-            admin::call_leader(&cells.owner(some[0].inode), &pb::PurgeTrashRequest { inodes })?;
+            done += batch.len() as u64;
+            let inodes = batch.iter().map(|object| object.inode).collect();
+            admin::call_leader(&cells.owner(batch[0].inode), &pb::PurgeTrashRequest { inodes })?;
         }
     }
     let length_bytes = found.iter().map(|object| object.length_bytes).sum();

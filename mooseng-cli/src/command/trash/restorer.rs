@@ -14,7 +14,7 @@ use crate::output::Progress;
 
 /// The leader's limit per request.
 const BATCH_MAX: usize = 256;
-/// The requests at a time to masters that take no batches, so that they share the disk syncs.
+/// The concurrent requests to masters that accept no batches. Concurrent requests share the syncs of the log.
 const CONCURRENCY: usize = 16;
 const REMEDY: &str = "it remains in the trash (use --to DIR to restore it elsewhere)";
 
@@ -29,9 +29,11 @@ pub(super) struct Restorer<'a> {
     cells: &'a Cells,
     /// The directories in the trash.
     directories: BTreeMap<u64, &'a Deleted>,
+    /// The directory of `--to`; `None` restores each object where it was.
     to: Option<u64>,
     dry_run: bool,
     outcomes: BTreeMap<u64, Outcome>,
+    /// Whether the format version of each cell that was asked so far allows batches.
     takes_batches: BTreeMap<CellId, bool>,
 }
 
@@ -71,7 +73,7 @@ impl<'a> Restorer<'a> {
     fn deleted_ancestors(&self, deleted: &Deleted) -> Vec<&'a Deleted> {
         let ancestors =
             std::iter::successors(self.deleted_parent(deleted), |directory| self.deleted_parent(directory));
-        // Pages of different times could show a cycle.
+        // The pages of the listing are from different times, so the parents could form a cycle. The limit ends it.
         ancestors.take(self.directories.len()).collect()
     }
 
@@ -101,7 +103,8 @@ impl<'a> Restorer<'a> {
             }
         }
 
-        // Of the directories with one name, the last that was deleted gets it, with its owner and mode.
+        // If several deleted directories had the same name, the first to be restored gets it, with its owner and mode.
+        // That should be the one that was deleted last.
         let order = |object: &&Deleted| (cell_of(object.inode), Reverse(object.deleted), object.inode);
         for level in levels.values_mut() {
             level.sort_by_key(order);
@@ -109,7 +112,7 @@ impl<'a> Restorer<'a> {
         levels
     }
 
-    /// Returns the request for an object whose deleted directory has had its turn.
+    /// Returns the request for an object. If its directory is being restored too, that outcome must be known already.
     fn request(&self, deleted: &Deleted) -> Result<pb::RestoreTrashRequest> {
         let above = self.deleted_parent(deleted).and_then(|above| self.outcomes.get(&above.inode));
         let parent = match (above, self.to) {
@@ -149,6 +152,7 @@ impl<'a> Restorer<'a> {
             let status = admin::call_leader(&masters, &pb::ClusterStatusRequest {});
             status.is_ok_and(|status| status.level >= FormatVersion::INTEGRITY.raw().into())
         });
+        // Each call returns the outcomes of only the first requests, so the others are sent again.
         let mut rest = &requests[..];
         while !rest.is_empty() {
             let outcomes =
@@ -174,7 +178,7 @@ fn send_together(masters: &Masters, requests: &[pb::RestoreTrashRequest]) -> Vec
     }
 }
 
-/// The same below format version 21.
+/// Like `send_together`, with one call for each request, for format versions below 21.
 fn send_singly(masters: &Masters, requests: &[pb::RestoreTrashRequest]) -> Vec<Outcome> {
     let send = |request: &pb::RestoreTrashRequest| {
         admin::call_leader(masters, request).map(|reply| reply.inode).map_err(|error| format!("{error:#}"))

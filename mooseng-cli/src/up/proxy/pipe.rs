@@ -1,4 +1,6 @@
 //! One direction of a proxied connection: the bytes in flight, each with its time of arrival.
+//!
+//! A *piece* holds the bytes of one read. The *window* is the limit on the buffered bytes, at which reading pauses.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, IoSlice, Read as _};
@@ -16,6 +18,7 @@ pub(super) struct Pipe {
     pieces: VecDeque<(Duration, Vec<u8>)>,
     /// Bytes of the first piece that are delivered.
     delivered: usize,
+    /// The bytes of all pieces, plus the overhead of each.
     buffered: usize,
     /// Whether the sender has closed its end.
     ended: bool,

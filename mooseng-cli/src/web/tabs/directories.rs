@@ -29,7 +29,8 @@ const DIRECTORIES_MAX: usize = 500;
 const FILES_MAX: usize = 50;
 /// Each call opens a connection to the leader.
 const CALLS_AT_ONCE: usize = 4;
-/// A call in the background gives up after 3 s. A short stall must not waste the hundreds of calls before it.
+/// The attempts for each call. One gives up after 3 s, and a short stall of the leader must not waste the hundreds of
+/// calls before it.
 const ATTEMPTS_MAX: usize = 4;
 
 #[derive(Debug, Serialize)]
@@ -46,6 +47,7 @@ struct Part {
     /// The subdirectories, and the largest files.
     kept: Vec<pb::DirEntry>,
     entries_read: usize,
+    /// Where the next part begins; `None` at the end of the directory.
     next_cookie: Option<u64>,
 }
 
@@ -71,7 +73,7 @@ pub(super) fn fetch(
     });
     let mut entries = Vec::new();
     for batch in part.kept.chunks(CALLS_AT_ONCE) {
-        let ask = |entry: &pb::DirEntry| persistently(&masters, &pb::GetUsageRequest { inode: entry.inode });
+        let ask = |entry: &pb::DirEntry| call_with_retries(&masters, &pb::GetUsageRequest { inode: entry.inode });
         for (entry, usage) in batch.iter().zip(admin::in_parallel(batch, ask)) {
             let usage = match usage {
                 Ok(usage) => usage,
@@ -97,7 +99,7 @@ pub(super) fn fetch(
     }))
 }
 
-fn persistently<R: Rpc>(masters: &Masters, request: &R) -> Result<R::Reply> {
+fn call_with_retries<R: Rpc>(masters: &Masters, request: &R) -> Result<R::Reply> {
     for _ in 1..ATTEMPTS_MAX {
         match admin::call_leader(masters, request) {
             Err(error) if Exit::of(&error) == Exit::NoLeader => {}
@@ -147,7 +149,7 @@ fn list(masters: &Masters, clients: &[Credentials], inode: u64, cookie: u64) -> 
             plus: true,
             ..Default::default()
         };
-        match read(cookie, |cookie| persistently(&client, &request(cookie))) {
+        match read(cookie, |cookie| call_with_retries(&client, &request(cookie))) {
             Ok(part) => return Ok(part),
             Err(error) => failure = error.context("list the directory as a client"),
         }

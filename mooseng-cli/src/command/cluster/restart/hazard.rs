@@ -5,7 +5,8 @@ use crate::admin::{ChunkHealth, ClusterStatus, Master, Masters};
 /// A reason not to restart a daemon now.
 #[derive(Debug)]
 pub(super) struct Hazard {
-    /// Identifies it across checks; empty if it always passes, and so cannot be accepted.
+    /// Identifies it across checks, so that `--force` can accept it. It is empty for a hazard that always ends by
+    /// itself, which cannot be accepted.
     pub(super) id: String,
     /// Whether it stays until an operator acts.
     pub(super) lasts: bool,
@@ -69,7 +70,8 @@ impl Hazard {
     }
 }
 
-/// Returns the hazards of a cell other than the root cell, which has those of the chunkservers.
+/// Returns the hazards of a cell other than the root cell. Chunkservers that are down are left out, because the root
+/// cell's hazards include them.
 pub(super) fn cell_hazards(cell: &Masters, snapshot: Snapshot, committed: u64) -> Vec<Hazard> {
     let named = |Hazard { id, lasts, text }| Hazard {
         id: if id.is_empty() { id } else { format!("{}: {id}", cell.cell()) },
@@ -118,7 +120,8 @@ pub(super) fn hazards(cluster: &Snapshot, committed: u64) -> Vec<Hazard> {
         if count > 0 {
             // Repair moves chunks from one condition to another, so they are accepted together.
             let id = if condition == "missing" { condition } else { "redundancy" };
-            // Even a missing chunk may only await the reports that follow an election.
+            // None of these counts as lasting: after an election, even a missing chunk may only await the reports of
+            // the chunkservers.
             add(id, false, format!("{count} chunks are {condition}"));
         }
     }

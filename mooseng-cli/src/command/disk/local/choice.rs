@@ -15,7 +15,9 @@ pub(super) fn listing<'a>(host: &'a HostConfig, disk: &Path) -> Option<&'a Serve
     host.servers().iter().find(|server| server.config.disks.iter().any(|listed| listed == disk))
 }
 
-/// Returns the server for a disk with these labels, or `None` if it needs a new one.
+/// Returns the server for a disk with these labels, or `None` if it needs a new one. The first choice is the server
+/// that already lists the disk, then one with exactly these labels, then the only one that has all of them. `medium`
+/// only adds a hint to the error if several have them.
 pub(super) fn server_for<'a>(
     host: &'a HostConfig,
     disk: &Path,

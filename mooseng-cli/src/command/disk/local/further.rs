@@ -1,4 +1,5 @@
-//! Starts and ends a further server of this host, for the first disk with its labels and after the last one.
+//! Starts and ends a *further server*: an additional chunkserver in the process of this host's first one, for disks
+//! with other labels. It starts with the first such disk, and ends when the last one is removed.
 //!
 //! The process reads its servers from the configuration at its start, so it restarts itself for such a change.
 
@@ -21,7 +22,7 @@ const RESTART_MAX: Duration = Duration::from_secs(600);
 const START_MAX: Duration = Duration::from_secs(120);
 
 impl LocalServer {
-    /// Gives the configuration of this first server a further one with one disk, and returns that.
+    /// Adds a further server with one disk to the configuration of `self`, the first server, and returns the new one.
     pub(super) fn configure_further(
         &self,
         dir: &str,
@@ -34,6 +35,7 @@ impl LocalServer {
             instance != 0,
             "the chunkserver runs an earlier release: restart it, and repeat this command"
         );
+        // A disk that a server has used before must belong to this cluster, and be idle.
         if local::owner_of(&[path.to_owned()])?.is_some() {
             local::check_adoptable(&self.data, path)?;
         }
@@ -44,6 +46,7 @@ impl LocalServer {
             let entry = FurtherServer { labels: labels.to_vec(), port_offset, disks: vec![path.to_owned()] };
             let changed = disk_list::with_server(text, &entry)?;
             let config = &host.add(entry)?.config;
+            // The listener is dropped at once. It only proves that the port is free.
             mooseng_env::listener::bind_host(&config.listen).with_context(|| {
                 format!("a further server cannot listen on {}: free that port", config.listen)
             })?;
@@ -92,6 +95,7 @@ impl LocalServer {
                         reply.restart_refusal
                     )
                 }
+                // The old process is still stopping, or the new one does not answer yet.
                 Ok(_) | Err(_) => {}
             }
             ensure!(clock.monotonic() < RESTART_MAX, "the chunkserver has not returned: see its log");
