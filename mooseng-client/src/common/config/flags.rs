@@ -21,6 +21,7 @@ impl Flags {
             "suid" | "nosuid" => (MountFlag::Suid, word == "suid"),
             "noexec" | "exec" => (MountFlag::NoExec, word == "noexec"),
             "noatime" | "atime" | "relatime" => {
+                // `relatime` turns the rule on, `noatime` turns it off, and `atime` leaves it as it is.
                 self.relatime = word == "relatime" || (self.relatime && word == "atime");
                 (MountFlag::NoAtime, word == "noatime")
             }
@@ -51,7 +52,8 @@ impl Flags {
         Ok(())
     }
 
-    /// `rw` does not lift the key `read_only`.
+    /// Stores the flags in `config`. The flag `rw` only undoes an earlier `ro`, and does not override the key
+    /// `read_only`.
     pub(super) fn apply(self, config: &mut ClientConfig) {
         config.allow_other |= self.allow_other;
         config.options = self.set;

@@ -135,13 +135,14 @@ impl ClientOptions {
         let parse = |text: &str| {
             let mut options = Self::parse_with(text, overrides)?;
             options.config.name = config::parse_with::<Named>(text, overrides)?.name.unwrap_or_default();
-            // Overrides that name only other masters may mean another cluster.
+            // The masters that are remembered beside the file are those of its cluster. If the overrides share no
+            // master with the file, they may mean another cluster, so `source_file` stays unset.
             let in_file = config::parse::<Named>(text)
                 .and_then(|named| config::masters(&named.masters))
                 .unwrap_or_default();
-            let is_same = options.config.masters.iter().any(|master| in_file.contains(master));
+            let is_same_cluster = options.config.masters.iter().any(|master| in_file.contains(master));
             options.source_file =
-                file.filter(|path| is_same && path.is_file()).and_then(|path| std::path::absolute(path).ok());
+                file.filter(|path| is_same_cluster && path.is_file()).and_then(|path| std::path::absolute(path).ok());
             Ok(options)
         };
         match file {
@@ -199,7 +200,8 @@ static KEYS: LazyLock<Vec<&str>> = LazyLock::new(|| {
     config::keys::<ClientConfig>().iter().copied().chain(own).collect()
 });
 
-// `#[serde(flatten)]` would accept unknown keys and lose the line numbers of errors.
+// This is written by hand, because `#[serde(flatten)]` would accept unknown keys and lose the line numbers of errors.
+// `ClientConfig` is deserialized from `ConfigKeys`, a wrapper of the map that takes out the other keys.
 impl<'de> Deserialize<'de> for ClientOptions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_struct("ClientOptions", KEYS.as_slice(), OptionsVisitor)
@@ -276,7 +278,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
     }
 }
 
-/// A key of the file. A key of [`ClientOptions`] returns the seed that it did not use.
+/// A key of the file. `Config` holds what the seed of `ClientConfig` made of it. `Option` is a key of `ClientOptions`,
+/// and hands that seed back unused, because a seed can be used only once and the next key needs it.
 enum Key<K, V> {
     Config(V),
     Option(OptionKey, K),
