@@ -96,6 +96,7 @@ type Labels = [&'static [u8; 8]; 2];
 const CALLER_LABELS: Labels = [b"MNG1call", b"MNG2call"];
 const ACCEPTOR_LABELS: Labels = [b"MNG1answ", b"MNG2answ"];
 
+/// Returns the MAC over `messages`, as the module's header defines it. The caller finishes or compares it.
 fn transcript(
     key: &PrincipalKey,
     labels: Labels,
@@ -103,9 +104,10 @@ fn transcript(
     nonce: &Nonce,
     messages: &[&[u8]],
 ) -> Hmac {
+    let [plaintext_label, tls_label] = labels;
     let mut mac = match &channel.binding {
-        None => key.mac().chain_update(labels[0]),
-        Some(binding) => key.mac().chain_update(labels[1]).chain_update(binding),
+        None => key.mac().chain_update(plaintext_label),
+        Some(binding) => key.mac().chain_update(tls_label).chain_update(binding),
     };
     mac.update(nonce);
     for bytes in messages {

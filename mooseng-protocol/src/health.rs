@@ -116,14 +116,17 @@ pub fn findings(replies: &Replies<'_>) -> Vec<Finding> {
     findings_with(replies, None)
 }
 
-/// Like [`findings`], and includes those that follow from the later fields of the root cell's chunk totals.
+/// Like [`findings`], and includes those that follow from `totals`: the root cell's chunk totals with the fields that
+/// were added after release 0.2.0, which the types in `pb` lack.
 #[must_use]
 #[doc(hidden)]
 pub fn findings_with(replies: &Replies<'_>, totals: Option<&schema::ChunkHealthReply>) -> Vec<Finding> {
     let status = replies.status;
     let wall_s = status.wall_ns.and_then(|ns| u64::try_from(ns / 1_000_000_000).ok());
     let mut found = nodes::masters(&status.masters);
-    // A master that has just started is still waiting for its servers, which `CHUNKS_NOT_COUNTED` reports.
+    // A master that has just started is still waiting for its servers: they are not up, have reported no disk, and the
+    // chunk totals are provisional. `CHUNKS_NOT_COUNTED` reports that state, so neither such a server nor the classes
+    // that may depend on it get a finding.
     let is_awaited = |server: &pb::ServerStatus| {
         server.state != "up" && server.disks == 0 && replies.chunks.is_some_and(|chunks| chunks.provisional)
     };

@@ -34,8 +34,8 @@ pub struct Principal {
     pub name: String,
     /// Self-reported: a master's id, a listening client's session, the id of a write chain's link, or 0.
     pub node: u64,
-    /// The client id that owns its sessions; all zero if none was sent. `None` acts for all clients, and cannot be
-    /// obtained by a handshake.
+    /// The client id that owns its sessions; all zero if none was sent. `None` marks a sender inside this process,
+    /// which acts for all clients; no handshake yields it.
     pub client: Option<[u8; 16]>,
     /// How it authenticated.
     pub credential: Credential,

@@ -62,12 +62,14 @@ impl pb::QuotaStatus {
         let limit = amount(self.soft).zip(amount(self.hard), u64::min);
         [("bytes", used.bytes, limit.bytes), ("inodes", used.inodes, limit.inodes)]
             .into_iter()
-            .filter(|resource| resource.2 != UNLIMITED)
+            .filter(|(_, _, limit)| *limit != UNLIMITED)
     }
 
     /// Whether a limit that is in force is reached.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        !Amount::object(1).fits(amount(self.limit) - amount(self.used))
+        // The room must take one more inode and one more byte.
+        let room = amount(self.limit) - amount(self.used);
+        !Amount::object(1).fits(room)
     }
 }

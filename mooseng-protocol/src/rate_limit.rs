@@ -50,12 +50,14 @@ impl ClientRates {
 /// Returns the one spelling of a client's name, a host name or an address, under which limits are stored and matched.
 #[must_use]
 pub fn canonical_client(text: &str) -> String {
+    // U+FEFF is the byte order mark.
     let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return address.to_canonical().to_string();
     }
     let Some((host, rest)) = text.split_once(':') else { return text.to_lowercase() };
     let host = host.to_lowercase();
+    // In `HOST:PATH`, the path loses its trailing slashes, unless it is the root. `HOST:` is the same as `HOST`.
     match rest.trim_end_matches('/') {
         "" if rest.is_empty() => host,
         "" => format!("{host}:/"),

@@ -6,11 +6,11 @@ use crate::sha256::Hmac;
 pub const WHOLE: &str = "/";
 /// The most names in a `DescribeNamesRequest`.
 pub const NAMES_MAX: usize = 256;
-/// The longest value in its reply.
+/// The longest value of an extended attribute in the reply to a `DescribeNamesRequest`.
 pub const VALUE_MAX: usize = 8 << 10;
-/// Stands for a longer one.
+/// Stands in that reply for a value longer than `VALUE_MAX`.
 pub const LONG_VALUE: &[u8] = &[0];
-/// In place of a join token's export, allows a gateway.
+/// A join token with this value in place of an export's id allows an S3 gateway.
 pub const GATEWAY_TOKEN: u32 = u32::MAX;
 /// Separates the host from the address in the name of a gateway's session.
 const SESSION_MARK: &str = ":s3-";
@@ -38,7 +38,7 @@ pub fn gateway_key(cluster_key: &[u8; 32]) -> [u8; 32] {
     gateway_mac(cluster_key).finish()
 }
 
-/// Compares bytes with that key in constant time.
+/// Whether `bytes` are the key that `gateway_key` derives. The comparison takes constant time.
 #[must_use]
 pub fn is_gateway_key(cluster_key: &[u8; 32], bytes: &[u8]) -> bool {
     gateway_mac(cluster_key).matches(bytes)

@@ -204,7 +204,7 @@ impl CallError {
         }
     }
 
-    /// The gRPC status of the facade.
+    /// Converts to the status that a gRPC caller receives.
     #[must_use]
     pub fn to_grpc(&self) -> tonic::Status {
         use tonic::Code;

@@ -21,6 +21,9 @@
 //!
 //! All fields are little-endian. The version fences late writers, because a copy refuses a version below its own. The
 //! expiry only limits the value of a stolen token, and may be hours away.
+//!
+//! The *origin* is 32 bits of the id of the timeline that issued a new chunk. A copy refuses changes with another
+//! origin than its own, which protects it from restored masters that issue its id again (docs/design/restore.md).
 
 use crate::sha256::Hmac;
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
@@ -28,6 +31,7 @@ use zeroize::Zeroizing;
 
 /// Bytes of an encoded token.
 pub const TOKEN_SIZE: usize = 56;
+/// The bytes at the start of a token that its HMAC covers.
 const SIGNED: usize = 40;
 const FORMAT_FULL_COPY: u8 = 1;
 const FORMAT_SHARD: u8 = 2;
@@ -124,7 +128,9 @@ pub enum TokenError {
 /// The *token key* derives from the cluster key and does not reveal it, so a chunkserver needs only the former.
 #[derive(Clone)]
 pub struct TokenKey {
+    /// The cluster key; `None` on a node that has only the token key.
     cluster: Option<Zeroizing<[u8; 32]>>,
+    /// The token key.
     derived: Zeroizing<[u8; 32]>,
     signs_with_derived: bool,
 }
@@ -319,10 +325,12 @@ fn encode(token: &Token, origin: u32) -> [u8; TOKEN_SIZE] {
     out
 }
 
+/// Reads the `u32` at an offset.
 fn word(bytes: &[u8; TOKEN_SIZE], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
+/// Reads the `u64` at an offset.
 fn long(bytes: &[u8; TOKEN_SIZE], at: usize) -> u64 {
     u64::from(word(bytes, at)) | u64::from(word(bytes, at + 4)) << 32
 }

@@ -1,4 +1,6 @@
 //! A [`Socket`] on the async runtime of the gateway.
+//!
+//! The *gateway* is the gRPC server that shares a daemon's port with the framed protocol.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
@@ -114,6 +116,7 @@ impl AsyncRead for LinkStream {
                 socket.read(into.initialize_unfilled())
             } else {
                 let mut ready = ready!(self.link.poll_read_ready(context))?;
+                // `try_io` fails if the read would block. The next turn then waits for the socket again.
                 let Ok(read) = ready.try_io(|_| socket.read(into.initialize_unfilled())) else { continue };
                 read
             };

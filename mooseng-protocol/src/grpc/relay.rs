@@ -82,8 +82,12 @@ impl Relay {
         let chain = socket.tls().map_or(&[][..], |session| &session.peer_certificates);
         let mut certificate = self.node.verify_client(chain, tls::now()).map_err(denied)?;
         let token = headers.get(http::header::AUTHORIZATION).map(http::HeaderValue::as_bytes);
-        // The certificate of another role grants nothing, but its holder may have a token.
-        certificate.take_if(|identity| identity.subject.role != Role::Admin && token.is_some());
+        // The certificate of another role grants nothing, but its holder may have a token, which then decides alone.
+        // Without a token the certificate stays, so that `admit` refuses its role.
+        let has_other_role = certificate.as_ref().is_some_and(|identity| identity.subject.role != Role::Admin);
+        if has_other_role && token.is_some() {
+            certificate = None;
+        }
         if certificate.is_none() {
             self.check_token(token, method).map_err(|error| {
                 self.metrics.rejections().unauthenticated(&address_of(socket), &error);
@@ -209,7 +213,8 @@ impl Connection {
         let mut connection = Self { stream, input: BytesMut::new(), next_request: 1 };
         let hello = pb::Hello { nonce: Bytes::copy_from_slice(&ticket.0), ..hello };
         connection.exchange(pb::Hello::KIND, &hello.encode_to_vec()).await?;
-        // Address translation may have led to another process, which cannot have redeemed the ticket.
+        // This process's daemon has redeemed the ticket if it received the Hello. A ticket that is still there means
+        // that address translation has led the connection to another process.
         match ticket::redeem(&ticket.0) {
             None => Ok(connection),
             Some(_) => Err(unavailable("another process answers there")),

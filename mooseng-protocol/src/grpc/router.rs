@@ -75,7 +75,7 @@ impl Router {
         let current = reflection().build_v1().map_err(std::io::Error::other)?;
         // Many clients know only the earlier version.
         let earlier = reflection().build_v1alpha().map_err(std::io::Error::other)?;
-        // Their callers are not authenticated.
+        // The callers of these services are not authenticated, so their messages have the small limit of a handshake.
         let standard = Routes::new(health.max_decoding_message_size(OPENING_MAX))
             .add_service(current.max_decoding_message_size(OPENING_MAX))
             .add_service(earlier.max_decoding_message_size(OPENING_MAX));

@@ -34,6 +34,7 @@ pub(super) async fn serve_links(
     stopping: impl Future,
 ) -> io::Result<()> {
     let router = Router::new(backend).await?;
+    // Nothing is sent on this channel: dropping `stop` begins the server's shutdown.
     let (stop, stopped) = oneshot::channel::<()>();
     let mut serving = JoinSet::new();
     serving.spawn(server.serve_with_incoming_shutdown(router, incoming, async { drop(stopped.await) }));
@@ -57,11 +58,13 @@ pub fn serve_listener(
     let mut links: Vec<Weak<Link>> = Vec::new();
     let mut admit = move |socket| {
         links.retain(|link| link.strong_count() > 0);
-        (links.len() < connections_max).then(|| {
-            let link = Link::new(Arc::new(socket));
-            links.push(Arc::downgrade(&link));
-            LinkStream::new(link, Bytes::new())
-        })
+        if links.len() >= connections_max {
+            // Dropping the socket closes the connection.
+            return None;
+        }
+        let link = Link::new(Arc::new(socket));
+        links.push(Arc::downgrade(&link));
+        Some(LinkStream::new(link, Bytes::new()))
     };
     block_on(async move {
         let accepted = TcpListenerStream::new(TcpListener::from_std(listener)?);

@@ -82,6 +82,7 @@ impl Acceptor {
         kind: u16,
         body: &Bytes,
     ) -> Result<HandshakeStep, CallError> {
+        // Every outcome but a Challenge ends the handshake, so only that outcome sets another phase.
         match (std::mem::replace(&mut self.phase, Phase::Finished), kind) {
             (Phase::Hello, pb::Hello::KIND) => {
                 let received = ReceivedHello::read(body)?;
@@ -91,6 +92,7 @@ impl Acceptor {
                     if found != expected {
                         return Err(Refusal::WrongRole { expected, found }.into());
                     }
+                    // A caller that could not verify this server's certificate asks that both prove the key.
                     if !received.hello.wants_proof {
                         return Ok(self.proven(received, None));
                     }
@@ -105,6 +107,7 @@ impl Acceptor {
             (Phase::Proof(received), pb::Proof::KIND) => {
                 let key = keys.ok_or_else(|| reject(NO_KEYS))?.of(received.principal.role).clone();
                 let mac = transcript(&key, CALLER_LABELS, &self.channel, &self.nonce, &[&received.bytes]);
+                // A malformed Proof counts as an empty MAC, which never matches.
                 let proof = pb::Proof::decode(body.clone()).unwrap_or_default();
                 // The comparison takes constant time.
                 if !mac.matches(&proof.mac) {
@@ -116,10 +119,13 @@ impl Acceptor {
         }
     }
 
-    /// Ends the handshake if this is the Hello with which this process's gateway relays a gRPC call.
+    /// Ends the handshake if this is the Hello with which this process's gateway relays a gRPC call: its nonce is a
+    /// ticket (see `ticket`). Returns `None` for any other frame, which the ordinary handshake must process.
     pub(super) fn receive_relayed(&mut self, kind: u16, body: &Bytes) -> Option<HandshakeStep> {
-        let received =
-            (self.awaits_hello() && kind == pb::Hello::KIND).then(|| ReceivedHello::read(body).ok())??;
+        if !self.awaits_hello() || kind != pb::Hello::KIND {
+            return None;
+        }
+        let received = ReceivedHello::read(body).ok()?;
         let relayed = Some(super::ticket::redeem(&received.hello.nonce)?);
         self.phase = Phase::Finished;
         let nonce = self.nonce;

@@ -24,7 +24,7 @@ pub struct Caller {
     pub(crate) server: Role,
     /// The host for the node's certificate, if it asks masters for one.
     pub(super) enrol_as: Option<String>,
-    /// The largest segments that it uses.
+    /// The largest TCP segments that its connections use.
     pub(crate) segments: Segments,
     new_nonce: fn() -> Nonce,
 }
@@ -101,7 +101,8 @@ impl Caller {
         self.endpoint.as_ref().map(|endpoint| Arc::clone(endpoint.paths())).unwrap_or_default()
     }
 
-    /// Makes its node a server with these addresses, which it then tells the masters.
+    /// Makes its node a server with these addresses, which it then reports to the masters. `first` identifies the
+    /// server, and `storage` is its address on the storage network, or empty.
     #[doc(hidden)]
     pub fn announce(&self, first: String, storage: String, others: Vec<String>) {
         let pb::Hello { role, name, region, .. } = self.hello.clone();
@@ -151,6 +152,7 @@ impl Caller {
             return Err(CallError::Unavailable { message: message.into() });
         }
         let mut begun = self.begin();
+        // Inside TLS, a server whose certificate this node could not verify must prove the shared key instead.
         begun.hello.wants_proof = channel.binding.is_some() && channel.certificate.is_none();
         Ok(AwaitingChallenge { channel, ..begun })
     }
@@ -193,6 +195,7 @@ impl AwaitingChallenge {
 
     /// Processes the reply to the Hello.
     pub fn receive(self, challenge: &pb::Challenge) -> Result<CallerStep, CallError> {
+        // A Challenge with a reply skips the proof of the key. Only a server with a verified certificate may do that.
         match &challenge.reply {
             None => self.challenged(challenge).map(CallerStep::Prove),
             Some(_) if self.channel.certificate.is_none() => Err(reject(UNPROVEN)),

@@ -1,5 +1,7 @@
 //! A node's side of all its connections: its TLS state, its paths to the servers, the connections that a new policy may
 //! close, and the signal that wakes its agent.
+//!
+//! The *agent* (`transport::Agent`) is the thread that keeps the node's certificate and security policy current.
 
 use std::net::Shutdown;
 use std::sync::{Arc, Weak};
@@ -39,10 +41,13 @@ impl Admitted {
 
     /// Fails if the connection must be closed under the node's current policy.
     pub fn check(&self, node: &NodeTls) -> Result<(), Refusal> {
+        // This node opened the connection without TLS, and its policy has turned TLS on.
         if self.is_outgoing && !self.peer.tls && node.mode().is_some_and(|mode| mode != pb::TlsMode::Off) {
             return Err(Refusal::MustEncrypt);
         }
-        // A node may have connected before it had its certificate. It presents that when it connects again.
+        // A peer without a certificate has no node id to look up among the revoked ones: it may have connected before
+        // it had its certificate. Any change of that list therefore closes the connection. The peer presents its
+        // certificate when it connects again.
         if self.peer.certificate.is_none() && self.peer.role != Role::Admin {
             fn revoked(policy: Option<&Policy>) -> &[Bytes] {
                 policy.map_or(&[], |policy| &policy.message().revoked_nodes)
@@ -51,6 +56,7 @@ impl Admitted {
                 return Err(Refusal::Unidentified);
             }
         }
+        // Only a policy newer than the agreed one can demand another protection, which `readmit` also checks.
         if node.policy_version() > self.agreed { node.readmit(&self.peer) } else { node.admit(&self.peer) }
     }
 }
@@ -69,6 +75,7 @@ pub struct Endpoint {
 #[derive(Debug, Default)]
 struct Open {
     connections: Vec<(Weak<Socket>, Admitted)>,
+    /// The length of `connections` at which the closed ones are next removed.
     prune_at: usize,
 }
 
@@ -84,9 +91,12 @@ impl Endpoint {
             woken: Condvar::new(),
         });
         let weak = Arc::downgrade(&endpoint);
-        endpoint
-            .node
-            .on_change(Box::new(move || weak.upgrade().inspect(|endpoint| endpoint.sweep()).is_some()));
+        // The subscription ends when the subscriber returns false, which it does once the endpoint is gone.
+        endpoint.node.on_change(Box::new(move || {
+            let Some(endpoint) = weak.upgrade() else { return false };
+            endpoint.sweep();
+            true
+        }));
         endpoint
     }
 
@@ -125,7 +135,8 @@ impl Endpoint {
     /// Remembers a connection, and shuts it down as soon as the policy no longer admits it.
     pub(crate) fn track(&self, socket: &Arc<Socket>, admitted: Admitted) -> Result<(), Refusal> {
         let mut open = self.open.lock();
-        // Checked under the lock, because a sweep may have run since the handshake.
+        // The policy may have changed since the handshake, and the `sweep` for that change has missed this connection.
+        // The check runs under the lock, so that the sweep for any later change finds it.
         admitted.check(&self.node)?;
         if open.connections.len() >= open.prune_at {
             open.connections.retain(|(socket, _)| socket.strong_count() > 0);
@@ -135,6 +146,7 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Shuts down the connections that the current policy no longer admits, and forgets those that have ended.
     fn sweep(&self) {
         let mut closed = 0;
         let mut example = None;

@@ -26,7 +26,9 @@ pub struct Limiter {
 /// What a connection counts against.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Account {
+    /// The node id of a certificate.
     Node([u8; 16]),
+    /// A shared key, together with the source address, because many machines have the same key.
     Key(pb::SharedKey, Option<IpAddr>),
 }
 
@@ -70,8 +72,8 @@ impl Limiter {
         }
     }
 
-    /// Counts a connection, unless its principal has `setting` already, or half of the server's total. A `setting` of 0
-    /// applies only the latter.
+    /// Counts a connection, unless its principal has reached its limit. The limit is the lower of `setting`
+    /// (`principal_connections_max`) and half of the server's total. A `setting` of 0 leaves only the latter.
     pub fn admit(&mut self, principal: &Principal, setting: u32) -> Result<(), CallError> {
         let Some(account) = Account::of(principal) else { return Ok(()) };
         let half = self.connections_max.div_ceil(2);

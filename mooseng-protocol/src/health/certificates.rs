@@ -11,7 +11,7 @@ use crate::pb;
 const AUTHORITY_WARNING_S: u64 = 60 * 86_400;
 const AUTHORITY_ERROR_S: u64 = 14 * 86_400;
 
-/// Rounds a period down to one unit.
+/// Formats a period, rounded down to the largest unit of which it has at least two.
 fn rough(seconds: u64) -> String {
     let unit = [86_400, 3600, 60].into_iter().find(|unit| seconds >= 2 * unit).unwrap_or(1);
     time::show(Duration::from_secs(seconds - seconds % unit))
@@ -31,6 +31,7 @@ pub(super) fn certificates(summary: &pb::SecuritySummary, now_ns: i64) -> Vec<Fi
         ("CERTIFICATE_EXPIRED", "expired", summary.expired),
         ("CERTIFICATE_EXPIRING", "expiring", summary.expiring),
     ] {
+        // The summary may list fewer certificates than it counts. The rest share one finding.
         let mut unnamed = total;
         for certificate in summary.overdue.iter().filter(|certificate| certificate.state == state) {
             let is_server = matches!(certificate.role.as_str(), "master" | "chunkserver");

@@ -7,7 +7,8 @@ use prost::Message as _;
 use super::reported_chunks;
 use crate::pb;
 
-/// Whether a cell can be read in full. A replica's recovery point holds only while it is complete.
+/// Whether a cell can be read in full. A mirror, or a member of a shared directory, fetches another cell's changes in
+/// *rounds*. Its recovery point, the time up to which it has those changes, holds only while it is complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Completeness {
@@ -43,8 +44,10 @@ impl Completeness {
         let missing =
             totals.conditions.iter().find(|count| count.condition == i32::from(pb::ChunkCondition::Missing));
         match (missing.map_or(0, |count| count.chunks), totals.omitted_files) {
+            // That no chunk is missing is certain only once the leader has examined all chunks.
             (0, 0) if totals.complete || totals.is_counted => Self::Complete,
             (0, 0) => Self::Unknown,
+            // A chunk may only seem to be missing while some copies are not counted yet.
             (_, 0) if totals.provisional => Self::Unknown,
             (chunks, files) => Self::Lacking { chunks, files },
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_secs(3);
 /// The pause after a surprising result, so that a change is confirmed soon.
 const PAUSE_AFTER_CHANGE: Duration = Duration::from_millis(250);
-/// A transfer that is known to be slow lengthens the pause by this multiple of its time, up to the limit.
+/// After a probe that transfers data, the pause grows by this multiple of the probe's time, at most by `REST_MAX`.
 const REST_FACTOR: u32 = 10;
 const REST_MAX: Duration = Duration::from_secs(17);
 /// A smaller difference between two results is noise.
@@ -17,6 +17,7 @@ const RESULTS: usize = 7;
 /// The latest probes of one subject. It counts as fast until most of them say otherwise.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeSeries {
+    /// The times of the latest probes, newest first. They start as zeros.
     results: [Duration; RESULTS],
     due: Duration,
 }
@@ -33,6 +34,8 @@ impl ProbeSeries {
         self.results.rotate_right(1);
         self.results[0] = took;
         let typical = self.typical();
+        // The result is surprising if it differs from the typical time by more than a factor of two, and by more than
+        // noise.
         let is_change = took.abs_diff(typical) > took.min(typical).max(NOISE);
         self.due = now + if is_change { PAUSE_AFTER_CHANGE } else { PAUSE };
     }
@@ -41,6 +44,7 @@ impl ProbeSeries {
     #[doc(hidden)]
     pub fn record_transfer(&mut self, now: Duration, took: Duration) {
         self.record(now, took);
+        // The lower of the two times counts, so that one slow result does not delay the probe that would confirm it.
         self.due += (took.min(self.typical()) * REST_FACTOR).min(REST_MAX);
     }
 

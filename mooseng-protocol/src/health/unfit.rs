@@ -18,6 +18,7 @@ fn finding(master: &UnfitMaster) -> Finding {
             master.unreached_clients
         ));
     }
+    // This counts the chunkservers that reach the best-connected master. It is 0 unless they are far more.
     if master.chunkservers_elsewhere > 0 {
         causes.push(format!(
             "only {} of {} chunkservers reach it",
@@ -30,6 +31,7 @@ fn finding(master: &UnfitMaster) -> Finding {
     if master.loses_entries {
         causes.push("its heartbeats arrive but its log entries do not".into());
     }
+    // This remedy is offered for each of the three causes above.
     if !causes.is_empty() {
         remedies.push("Give its interface and its switch port the same MTU.");
     }
@@ -43,7 +45,7 @@ fn finding(master: &UnfitMaster) -> Finding {
     }
     let message = format!("{} at {} cannot serve: {}", master.name, master.address, causes.join("; "));
     let mut finding = Finding::warning("MASTER_CANNOT_SERVE", message);
-    // A later release may report a cause that is unknown here.
+    // A later release may report a cause that is unknown here. The finding then keeps the condition's general remedy.
     if !remedies.is_empty() {
         finding.action = remedies.join(" ");
     }

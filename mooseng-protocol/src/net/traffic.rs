@@ -35,7 +35,8 @@ impl Traffic {
         self.in_flight_segments > 0 && self.queued_bytes > 0
     }
 
-    /// Whether data waits for the network, and not for the peer. Without a route, it is not even transmitted.
+    /// Whether data waits for the network, and not for the peer to read. That is so if segments are unacknowledged, or
+    /// if queued data is not sent although the peer's window has room for it, as happens without a route.
     #[must_use]
     pub fn awaits_network(&self) -> bool {
         let is_unsendable =

@@ -1,4 +1,4 @@
-//! The order of the tests that tell what is wrong with the paths to a server. Pure.
+//! The order of the tests that find what is wrong with the paths to a server. Pure.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,6 +29,8 @@ pub fn diagnose(paths: &[Path], former: &[Path], test: &mut dyn FnMut(&Path) -> 
     diagnosis
 }
 
+/// Tests one path. If it connects but then carries nothing (`Silent`) or only short messages (`Stalls`), it may drop
+/// large packets, so it is tested again with small segments.
 fn examine(path: &Path, test: &mut dyn FnMut(&Path) -> PathFault) -> PathFault {
     let full = Path { segments: Segments::Full, ..path.clone() };
     let fault = test(&full);
@@ -40,7 +42,8 @@ fn examine(path: &Path, test: &mut dyn FnMut(&Path) -> PathFault) -> PathFault {
         PathFault::Stalls => return PathFault::Stalls,
         _ => return fault,
     }
-    // The server may merely have woken up between the two tests.
+    // Small segments have passed, but the server may merely have woken up between the two tests. The size is the cause
+    // only if full segments fail again.
     match test(&full) {
         PathFault::Silent | PathFault::Stalls => PathFault::NeedsSmallSegments,
         other => other,

@@ -1,4 +1,4 @@
-//! When a node tells a master its addresses and problems, and asks for the others' addresses. Pure.
+//! When a node sends a master its addresses and problems, and asks for the others' addresses. Pure.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ const QUIET_INTERVAL: Duration = Duration::from_secs(10);
 /// The exchange with one master, on one connection.
 #[derive(Debug, Default)]
 pub struct Exchange {
+    /// The version of the master's list of servers in its last reply; 0 before the first.
     known_version: u64,
     /// When to look for something to report.
     check_due: Duration,
@@ -33,12 +34,16 @@ impl Exchange {
         now: Duration,
     ) -> Option<ExchangePathsRequest> {
         let is_server = table.own.is_some();
-        if self.awaits_reply || now < self.check_due || !(is_server || table.uses_network) {
+        // A client that has only ever called its own machine needs no addresses and has no paths to report.
+        let takes_part = is_server || table.uses_network;
+        if self.awaits_reply || now < self.check_due || !takes_part {
             return None;
         }
         self.check_due = now + INTERVAL;
         let problems = table.problems(resolver, now);
-        if !is_server && problems.is_empty() && !self.has_reported && now < self.request_due {
+        // A client with no problem to report or to withdraw sends only every `QUIET_INTERVAL`.
+        let is_quiet = !is_server && problems.is_empty() && !self.has_reported;
+        if is_quiet && now < self.request_due {
             return None;
         }
         self.request_due = now + QUIET_INTERVAL;
@@ -46,6 +51,7 @@ impl Exchange {
         self.awaits_reply = true;
         let mut own = table.own.clone();
         if let Some(own) = &mut own {
+            // Other nodes use `seen_at` while they cannot look up the name in this server's first address.
             let sockets = resolver.known(&own.first, Duration::MAX, now).sockets;
             let found = sockets.iter().find(|socket| !socket.ip().is_loopback());
             own.seen_at = found.map(ToString::to_string).unwrap_or_default();

@@ -53,6 +53,7 @@ impl Resolver for SystemResolver {
     }
 }
 
+/// The body of a lookup thread: looks up `name`, and then queued names until none is left.
 fn run(mut name: String) {
     loop {
         let result = look_up(&name).map_err(|error| error.to_string());

@@ -10,7 +10,7 @@ use crate::schema::PathFault;
 pub const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 /// A name with a fault is looked up again after this time, so that its recovery is noticed.
 const RETRY: Duration = Duration::from_secs(2);
-/// The most names. The one that was used least recently gives way.
+/// The most names that the table holds. A further one evicts the one that was used least recently.
 const NAMES_MAX: usize = 8192;
 
 /// What is known about a name.
@@ -105,7 +105,7 @@ impl NameTable {
         }
         let entry = Entry { lookup: Lookup::default(), stage: Stage::Queued, used: now };
         self.entries.insert(address.to_owned(), entry);
-        // A caller may be waiting for a new name, and never for a refresh.
+        // A caller may be waiting for a new name, and never for a refresh, so a new name goes first.
         self.queue.push_front(address.to_owned());
     }
 

@@ -1,4 +1,7 @@
 //! The path table of a running node, which its threads share, and the connections that a probe may end.
+//!
+//! A server is known by its first address, which is the parameter `first` throughout. A *probe* tests the paths to one
+//! server; the thread of `transport::Prober` runs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -41,12 +44,13 @@ struct State {
     table: PathTable,
     /// The connections that leave this machine, by server.
     open: BTreeMap<String, Vec<(Weak<Socket>, Path)>>,
+    /// The servers that are being probed.
     probing: BTreeSet<String>,
-    /// When a new connection to a master should fetch the list of servers.
+    /// When a new connection to a master should fetch the list of servers; `Duration::MAX` once `learn` has added one.
     fetch_due: Duration,
 }
 
-/// A node's view of the network. No method but those that say so waits.
+/// A node's view of the network. A method waits only if its description says so.
 #[derive(Debug, Default)]
 pub struct Paths {
     state: Mutex<State>,
@@ -155,7 +159,8 @@ impl Paths {
         state.table.review(first, open, &mut SystemResolver, now())
     }
 
-    /// Whether the caller should fetch the list of servers now, because this node has none.
+    /// Whether the caller should fetch the list of servers now, because this node has none. After a `true`, all callers
+    /// get `false` for `FETCH_PAUSE`.
     pub(crate) fn claim_first_fetch(&self) -> bool {
         let mut state = self.state.lock();
         if now() < state.fetch_due || !state.table.uses_network {
@@ -181,7 +186,8 @@ impl Paths {
         self.checking.try_lock()
     }
 
-    /// Waits until a probe is due, or until `is_running` fails after [`Paths::wake`].
+    /// Waits until a probe is due, and begins it. Returns `None` once `is_running` returns false, which [`Paths::wake`]
+    /// makes it check again.
     pub(crate) fn await_probe(&self, is_running: &dyn Fn() -> bool) -> Option<Probe> {
         let mut state = self.state.lock();
         while is_running() {
@@ -220,8 +226,10 @@ impl Paths {
                 && socket.traffic().received_bytes == before.received_bytes
                 && socket.traffic().acknowledged_bytes == before.acknowledged_bytes;
             let is_broken = is_stalled || has_lost_its_address(&socket);
-            // A master executes a repeated request once. A chunkserver does not, and a writer takes a closed connection
-            // for one that delivers nothing more. Such a connection must time out, which makes the writer fence it.
+            // Only a connection to a master is closed, because a master executes a repeated request once. A chunkserver
+            // does not, and a writer assumes that a closed connection delivers nothing more. A connection to a
+            // chunkserver must therefore time out, which makes the writer fence it. It is only marked as superseded, so
+            // that its owner reconnects once nothing is in flight.
             if is_broken && probe.role == Role::Master {
                 if socket.shutdown(Shutdown::Both).is_ok() {
                     tracing::info!(server = probe.first, path = %path.socket, "closed a connection on a broken path");
@@ -235,7 +243,9 @@ impl Paths {
 
     /// Makes later connections use what a check has found, in a process without a prober.
     pub(crate) fn record_check(&self, first: &str, role: Role, paths: &[Path], diagnosis: Diagnosis) {
-        if self.state.lock().table.own.is_none() {
+        let is_server = self.state.lock().table.own.is_some();
+        if !is_server {
+            // The table records results only for a server that it has dialled, and `choose` counts as that.
             self.choose(first, role);
             self.state.lock().table.record(first, paths, diagnosis, now());
         }
@@ -267,5 +277,6 @@ impl State {
 fn has_lost_its_address(socket: &Socket) -> bool {
     let Ok(mut own) = socket.local_address() else { return false };
     own.set_port(0);
+    // Binding a socket to the address, on any port, fails in this way only if no interface has it.
     UdpSocket::bind(own).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }

@@ -36,6 +36,7 @@ impl From<MetricsMessage> for Snapshot {
 impl From<&RequestStats> for pb::RequestCounts {
     fn from(requests: &RequestStats) -> Self {
         let RequestStats { kind, requests, refused, failed, lost, total_us, max_us, below_us } = requests;
+        // Empty buckets at the end are not sent. The receiver adds them again.
         let used = below_us.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
         Self {
             kind: u32::from(*kind),

@@ -1,5 +1,5 @@
-//! Counts unauthenticated peers, connections that the security policy or a limit denies, and requests forbidden for the sender's role. Logging backs off exponentially, so that
-//! a peer cannot fill the disk.
+//! Counts unauthenticated peers, connections that the security policy or a limit denies, and requests forbidden for the
+//! sender's role. Logging backs off exponentially, so that a peer cannot fill the disk.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -52,7 +52,7 @@ impl RejectionCounters {
             AcceptError::Stranger(CallError::Denied { reason, message })
             | AcceptError::Known(CallError::Denied { reason, message }) => self.denied(reason, peer, message),
             AcceptError::Stranger(error) => self.unauthenticated(peer, error),
-            // The peer retries, so each attempt must not be logged.
+            // The peer will retry, and a warning for each attempt would flood the log.
             AcceptError::Known(error) if error.is_retryable() => {
                 tracing::debug!(%peer, %error, "connection refused")
             }
@@ -66,7 +66,7 @@ impl RejectionCounters {
         self.denied.lock().clone()
     }
 
-    /// A request came from a role that must not send it.
+    /// Records a request from a role that must not send it.
     pub fn forbidden(&self, name: &str, error: &CallError) {
         if let Some(count) = count(&self.forbidden) {
             tracing::warn!(name, %error, count, "refused a request that the sender's role may not send");

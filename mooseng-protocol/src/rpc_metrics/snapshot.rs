@@ -34,6 +34,7 @@ impl Snapshot {
     #[must_use]
     pub fn mean_since(&self, earlier: Option<&Self>, kind: u16) -> Option<Duration> {
         let now = self.of(kind)?;
+        // A count that has fallen shows a restart, so the earlier snapshot is then ignored.
         let before = earlier
             .and_then(|earlier| earlier.of(kind))
             .filter(|before| before.completed() <= now.completed());

@@ -17,7 +17,8 @@ use super::signatures::provider_for_chains;
 /// A node's certificate, its CA with 5 issuers and 4 cross certificates, and some room.
 const CHAIN_LENGTH_MAX: usize = 16;
 /// How long before its start a certificate is accepted, so that a clock that is behind the issuer's locks no node out.
-/// It equals the default lifetime: a clock that is further ahead already takes all certificates for expired.
+/// It equals the default lifetime of a certificate: a clock that is wrong by more in the other direction already takes
+/// all certificates for expired.
 const NOT_BEFORE_TOLERANCE_S: u64 = 90 * 24 * 3600;
 
 /// A trusted CA.
@@ -48,12 +49,14 @@ impl Anchor {
             return Err(Refusal::Malformed);
         }
         let (leaf, rest) = chain.split_first().ok_or(Refusal::Malformed)?;
+        // A certificate whose start is in the future, but within the tolerance, is verified as of its start.
         let start = parse(leaf).map(|certificate| TimeNs::from_timespec(unix_s(certificate.not_before), 0));
         let start = start.ok().filter(|start| start.seconds_since(now) <= NOT_BEFORE_TOLERANCE_S);
-        let now = start.map_or(now, |start| start.max(now));
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds_since(TimeNs::default())));
-        let Err(error) = self.verifier.verify_client_cert(leaf, rest, now) else { return Ok(()) };
-        // `webpki` reports the most specific failure of any path that it tried, which may be an irrelevant one.
+        let as_of = start.map_or(now, |start| start.max(now));
+        let as_of = UnixTime::since_unix_epoch(Duration::from_secs(as_of.seconds_since(TimeNs::default())));
+        let Err(error) = self.verifier.verify_client_cert(leaf, rest, as_of) else { return Ok(()) };
+        // `webpki` reports the most specific failure of any path that it tried, which may be an irrelevant one. Only a
+        // failure of the validity period is therefore passed on.
         Err(match Refusal::of_tls(&error) {
             Some(refusal @ (Refusal::Expired | Refusal::NotYetValid)) => refusal,
             _ => Refusal::UnknownAuthority,

@@ -34,9 +34,9 @@ const SEAL_LABEL: &[u8] = b"MooseNG CA seal 1";
 pub struct Authority {
     key: NodeKey,
     certificate: Bytes,
-    /// The issuers of an operator's CA.
+    /// The certificates above an imported CA; empty for a generated one.
     issuers: Vec<Bytes>,
-    /// Each certifies a CA by its predecessor; newest first.
+    /// The cross certificates, newest first. In each, an earlier CA of the cluster certifies its successor.
     cross: Vec<Bytes>,
 }
 
@@ -102,6 +102,7 @@ impl Authority {
             not_after_s: unix_s(successor.not_after),
             profile: Profile::Authority,
         };
+        // The successor carries its own cross certificate, and as many earlier ones as both limits allow.
         let mut bytes = 0;
         let all = std::iter::once(draft.sign(&self.key)?).chain(self.cross.iter().cloned());
         let fitting = all.take(CROSS_CERTIFICATES_MAX).take_while(|certificate| {
@@ -160,6 +161,8 @@ impl Authority {
 
     /// Encrypts the CA under a key that derives from the cluster key. The result is smaller than 32 KiB.
     pub fn seal(&self, cluster_key: &[u8; 32]) -> Result<Vec<u8>, PkiError> {
+        // The plaintext is one byte with the number of issuers, and then items, each behind its u32 length: the private
+        // key, the certificate, the issuers and the cross certificates.
         let mut items = vec![self.key.private(), &self.certificate[..]];
         items.extend(self.issuers.iter().chain(&self.cross).map(|der| &der[..]));
         let size: usize = items.iter().map(|item| 4 + item.len()).sum();
@@ -181,7 +184,7 @@ impl Authority {
             )
         };
         let plain = decrypt(SEAL_LABEL, cluster_key, sealed).ok_or_else(failed)?;
-        let (issuers, mut rest) = plain.split_first().ok_or_else(failed)?;
+        let (issuer_count, mut rest) = plain.split_first().ok_or_else(failed)?;
         let mut items = std::iter::from_fn(|| {
             let (length, after) = rest.split_first_chunk::<4>()?;
             let (item, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
@@ -191,7 +194,7 @@ impl Authority {
         let key = NodeKey::from_der(items.next().ok_or_else(failed)?)?;
         let mut certificates = items.map(Bytes::copy_from_slice);
         let certificate = certificates.next().ok_or_else(failed)?;
-        let issuers = certificates.by_ref().take(usize::from(*issuers)).collect();
+        let issuers = certificates.by_ref().take(usize::from(*issuer_count)).collect();
         Ok(Self { key, certificate, issuers, cross: certificates.collect() })
     }
 }

@@ -47,8 +47,8 @@ pub(super) fn client(
     own: Option<Arc<CertifiedKey>>,
     alpn: &[u8],
 ) -> Arc<ClientConfig> {
-    // A server chooses P-384 whenever it is offered. That takes most of a handshake's time, and is stronger than the
-    // nodes' keys.
+    // Only X25519 is offered. A server would choose P-384 whenever that is offered, which takes most of a handshake's
+    // time, and is stronger than the nodes' keys.
     let provider = CryptoProvider { kx_groups: vec![X25519], ..CryptoProvider::clone(&provider()) };
     let builder = tls13(ClientConfig::builder_with_provider(Arc::new(provider)))
         .dangerous()
@@ -74,6 +74,7 @@ pub(super) fn server(trust: Trust, key: &NodeKey, chain: &[Bytes]) -> Arc<Server
     config.ignore_client_order = !has_aes_instructions();
     // Each configuration has its own ticket key, so no session outlives a certificate or a policy.
     config.session_storage = Arc::new(NoServerSessionStorage {});
+    // Without a ticketer, sessions are not resumed, and every connection makes a full handshake.
     if let Ok(ticketer) = ring::Ticketer::new() {
         config.ticketer = ticketer;
     }

@@ -66,6 +66,7 @@ impl Authority {
     }
 }
 
+/// Fails unless the certificate is that of a CA that may sign certificates at `now`.
 fn check(der: &[u8], now: TimeNs) -> Result<(), PkiError> {
     let certificate = parse(der)?;
 

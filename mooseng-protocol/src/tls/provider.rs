@@ -13,6 +13,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
         let mut cipher_suites =
             vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
         if !has_aes_instructions() {
+            // ChaCha20 moves to the front, because it is faster than AES in software.
             cipher_suites.rotate_right(1);
         }
         #[expect(

@@ -87,7 +87,8 @@ pub enum Rejection {
     Unsuitable,
 }
 
-/// `join` gives an administrator no certificate, and `cert issue` needs one already.
+/// Returns the advice for the holder of a revoked key. The usual advice does not help an administrator: `mooseng join`
+/// issues no certificate for that role, and `mooseng cert issue` needs a valid admin credential.
 fn key_remedy(key: SharedKey) -> &'static str {
     match key {
         SharedKey::Admin => {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::Subject;
 use crate::role::Role;
 
-/// The advice of a node that cannot tell where the certificate came from.
+/// The advice of a node that does not know where the certificate came from.
 #[doc(hidden)]
 pub const REPLACE: &str = "get a new certificate: renew those of a joined machine with `mooseng join --renew TOKEN`; for \
     admin.pem or any other, run `mooseng cert issue NAME --role ROLE --output FILE --force` where a valid admin credential \

@@ -26,6 +26,7 @@ struct CachingVerifier {
 
 impl SignatureVerificationAlgorithm for CachingVerifier {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        // The lengths keep two different splits of the same bytes from having one digest.
         let length = |part: &[u8]| part.len().to_le_bytes();
         let digest = sha256::digest_all(&[
             &length(key),
@@ -35,6 +36,7 @@ impl SignatureVerificationAlgorithm for CachingVerifier {
             &length(signature),
             signature,
         ]);
+        // The lock is taken twice, so that it is not held during the slow verification.
         let valid = || self.valid.lock();
         if !valid().iter().any(|generation| generation.contains(&digest)) {
             self.algorithm.verify_signature(key, message, signature)?;

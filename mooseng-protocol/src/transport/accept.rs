@@ -47,7 +47,9 @@ impl FrameStream {
     ) -> Result<Principal, AcceptError> {
         let (proven, header) = self.authenticate(verifier, nonce).map_err(AcceptError::Stranger)?;
         let admit = || {
-            let admitted = verifier.admit(&proven, true)?;
+            // Here the lack of a policy means a cluster from before TLS, rather than a new one.
+            let predates_tls = true;
+            let admitted = verifier.admit(&proven, predates_tls)?;
             let principal = admitted.principal(&proven);
             let mut reply = greet(proven.hello(), &principal)?;
             admitted.conclude(&mut reply);
@@ -106,6 +108,7 @@ impl FrameStream {
         }
     }
 
+    /// Sends `error` to the peer as the reply, and returns it.
     fn refuse(&mut self, reply: Header, error: CallError) -> CallError {
         let header = Header { flags: reply.flags | FLAG_ERROR, ..reply };
         // The peer may have disconnected, which is harmless.

@@ -19,8 +19,8 @@ use crate::status::CallError;
 
 /// The round-trip time is the shortest of this many echoes.
 const ROUND_TRIPS: usize = 5;
-/// A test of the throughput sends no more after this time or this many bytes. A distant server gets that many round trips,
-/// which TCP needs to reach its rate.
+/// A test of the throughput sends for `LOAD_TIME`, or for `LOAD_ROUND_TRIPS` round trips if that is longer, because TCP
+/// needs those to reach its rate. It ends early after `LOAD_BYTES`.
 const LOAD_TIME: Duration = Duration::from_millis(250);
 const LOAD_ROUND_TRIPS: u32 = 20;
 const LOAD_BYTES: usize = 256 << 20;
@@ -121,6 +121,8 @@ fn open(
         }
     });
     diagnosis.extend(found);
+    // The best path is the first usable one, or else the first. `max_by_key` returns the last of equal ones, hence the
+    // reversal.
     let results = paths.iter().rev().filter_map(|path| diagnosis.get(&path.socket).copied());
     let fault = results.max_by_key(|fault| fault.is_usable())?;
     check.set_fault(fault);
@@ -147,6 +149,7 @@ fn measure(passed: ProbedConnection, depth: Depth, check: &mut PathCheck) -> Res
         let began = Instant::now();
         let reply = stream.call(&EchoRequest::default(), &[], STEP_TIMEOUT)?;
         let took = began.elapsed();
+        // The fastest echo also bounds the time of the other clock's reading most tightly.
         if took < shortest {
             shortest = took;
             check.round_trip_us = Some(micros(took));
@@ -171,12 +174,14 @@ fn clock_ahead_ms(before_ns: i64, other_ns: i64, after_ns: i64) -> i64 {
 fn throughput(stream: FrameStream, duration: Duration) -> Result<u64, CallError> {
     let (mut reader, mut writer) = stream.split();
     reader.set_timeout(Some(STEP_TIMEOUT))?;
+    // The channel holds the length of each echo that awaits its reply. Its capacity makes the sender wait.
     let (in_flight, awaited) = std::sync::mpsc::sync_channel::<usize>(WINDOW);
     let data = Bytes::from(vec![0; ECHO_BYTES_MAX]);
     let began = Instant::now();
     let send = move || {
         let mut total = 0;
         for number in 1.. {
+            // The echoes grow with the bytes that were sent so far.
             let length = (FIRST_ECHO_BYTES + total / WINDOW).min(ECHO_BYTES_MAX);
             total += length;
             let header = Header { kind: EchoRequest::KIND, request: number, ..Header::default() };

@@ -37,6 +37,7 @@ impl FrameStream {
         let mut limit = WaitLimit { timeout, slice, keep_waiting };
         let mut dialler = Dialler::new(address, caller);
         let mut dial = Dial::new(caller)?;
+        // The error of the first path whose handshake failed. It is reported in preference to those of later paths.
         let mut first_refusal = None;
         loop {
             let (socket, path) = match dialler.connect(&mut limit) {
@@ -52,7 +53,10 @@ impl FrameStream {
                 }
                 Err(error) => error,
             };
+            // `Ok` means that `dial` has another way to attempt the handshake, which needs a new connection.
             let Err(error) = dial.retry(address, error) else { continue };
+            // If the wanted server itself has refused, the path works, and another would bring the same reply. After
+            // any other failure, `reject` gives up this path.
             let has_other_path = !is_from_wanted_server(&error) && dialler.reject(&path);
             // A frozen server is silent at all its addresses, and must not cost a timeout at each.
             if !has_other_path || matches!(error, CallError::Transport(TransportError::TimedOut { .. })) {
@@ -81,8 +85,8 @@ impl FrameStream {
         Ok((stream, reply))
     }
 
-    /// Offers the node's policy record to a master that it has failed to connect to, and that may have been restored
-    /// from a backup. Returns whether the master wanted it, so that another attempt is worthwhile.
+    /// Offers the node's policy record (see `tls::record`) to a master that it has failed to connect to, and that may
+    /// have been restored from a backup. Returns whether the master wanted it, so that another attempt is worthwhile.
     #[doc(hidden)]
     #[must_use]
     pub fn offer_policy(address: &str, node: &NodeTls, failure: &CallError, timeout: Duration) -> bool {
@@ -91,8 +95,9 @@ impl FrameStream {
         else {
             return false;
         };
-        // The master may have a CA that was retired since. The record gives the current one to a holder of the cluster
-        // key, which is harmless only while that key is accepted anyway.
+        // A restored master may have a CA that was retired since, so this node could not verify it. But the record
+        // gives the current CA to any holder of the cluster key, which is harmless only while that key is accepted
+        // anyway. Once the key is revoked, the master must therefore pass verification.
         let config = match policy.is_key_revoked(pb::SharedKey::Server) {
             true => node.client_config(Role::Master, false),
             false => tls::unverified_client_config(),
@@ -119,6 +124,7 @@ impl FrameStream {
         let mut stream = connect().map_err(failed)?;
         let version = policy.version;
         let digest = tls::record::digest(policy);
+        // The first request has only the version and the digest. The record follows unless the master refuses those.
         let offer = pb::OfferPolicyRequest { version, digest, ..Default::default() };
         stream.call(&offer, &[], timeout)?;
         stream
@@ -166,6 +172,7 @@ impl FrameStream {
         Ok(reply)
     }
 
+    /// Sends a request and waits for its reply in slices, after each of which `keep_waiting` may end the wait.
     fn call_while<R: Rpc>(&mut self, request: &R, limit: &mut WaitLimit<'_>) -> Result<R::Reply, CallError> {
         let id = self.send(request, &[], limit.timeout)?;
         let mut left = limit.timeout;

@@ -33,6 +33,7 @@ struct Attempt {
 
 /// The attempts to reach one server.
 pub(crate) struct Dialler<'a> {
+    /// The server's first address, by which it is known.
     first: &'a str,
     role: Role,
     segments: Segments,
@@ -89,12 +90,15 @@ impl<'a> Dialler<'a> {
     /// address, makes it wait for a name server; that does not count towards the timeout.
     pub(crate) fn connect(&mut self, limit: &mut WaitLimit<'_>) -> io::Result<(Socket, Path)> {
         let mut attempts: Vec<Attempt> = Vec::new();
-        let mut asked = Instant::now();
+        // `keep_waiting` is called once per slice.
+        let mut slice_began = Instant::now();
         loop {
-            let wait = limit.slice.saturating_sub(asked.elapsed()).min(STAGGER);
+            let wait = limit.slice.saturating_sub(slice_began.elapsed()).min(STAGGER);
+            // While attempts are running, the time is spent waiting for them, and not for a name server.
             let lookup_wait = if attempts.is_empty() { wait } else { Duration::ZERO };
             let choices = self.paths.await_choices(self.first, self.role, &self.tried, lookup_wait);
             let untried = self.untried(&choices);
+            // Every path has failed, and no lookup can bring another.
             if attempts.is_empty() && untried.is_none() && !choices.is_pending {
                 let unresolved = choices.error.unwrap_or_else(|| "no address is left to try".into());
                 return Err(self
@@ -113,15 +117,17 @@ impl<'a> Dialler<'a> {
                     return Ok((won.socket, won.path));
                 }
             }
-            if asked.elapsed() >= limit.slice && (!attempts.is_empty() || choices.is_pending) {
+            let is_waiting = !attempts.is_empty() || choices.is_pending;
+            if slice_began.elapsed() >= limit.slice && is_waiting {
                 if !(limit.keep_waiting)() {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
-                asked = Instant::now();
+                slice_began = Instant::now();
             }
         }
     }
 
+    /// Starts to connect on a path. Returns `None` if that fails at once.
     fn begin(&mut self, path: Path) -> Option<Attempt> {
         self.tried.push(path.socket);
         let mut dialled = path.clone();
@@ -151,7 +157,8 @@ impl<'a> Dialler<'a> {
                     for overtaken in &attempts[..position] {
                         self.paths.avoid(self.first, overtaken.path.socket);
                     }
-                    // None of these has failed, and the handshake may need another connection.
+                    // None of the remaining attempts has failed, and the handshake may need another connection, so
+                    // their paths count as untried again.
                     self.tried.retain(|tried| attempts.iter().all(|attempt| attempt.path.socket != *tried));
                     return Some(attempts.swap_remove(position));
                 }

@@ -23,7 +23,7 @@ use crate::status::{CallError, TransportError};
 /// Maximum requests in flight per connection; further ones fail as unavailable.
 pub const CALLS_MAX: usize = 4096;
 
-/// How often a timeout is renewed, so that a stuck request on a busy connection ends too.
+/// The most renewals of one timeout. The limit ends a stuck request even on a connection that keeps moving data.
 const RENEWALS_MAX: u32 = 30;
 
 /// A reply and its payload.
@@ -122,7 +122,8 @@ impl Mux {
         let is_sending = |before: &Traffic, after: &Traffic| {
             after.acknowledged_bytes > before.acknowledged_bytes && after.is_backlogged()
         };
-        decode_reply::<R>(&self.wait(self.begin(request, payload), timeout, is_sending)?.0, &self.peer)
+        let (frame, _payload) = self.wait(self.begin(request, payload), timeout, is_sending)?;
+        decode_reply::<R>(&frame, &self.peer)
     }
 
     /// Like [`Self::call`], for a request whose reply has a payload. Payloads queue on a slow link, so the timeout is
@@ -253,6 +254,7 @@ impl Mux {
         self.socket.discard_on_close()
     }
 
+    /// Registers `done`, sends the request, and returns its id. A failure, too, is reported through `done`.
     fn start_raw<R: Rpc>(&self, request: &R, payload: &[IoSlice<'_>], done: Done) -> u64 {
         let id = self.next_request.fetch_add(1, Ordering::Relaxed);
         {
@@ -272,7 +274,8 @@ impl Mux {
         let header = Header { kind: R::KIND, flags: 0, request: id, deadline_ms: 0 };
         let sent = self.writer.lock().send(header, request, payload);
         if let Err(error) = sent {
-            // The earlier requests are still in the socket, and may arrive. Callers must not take them for undelivered.
+            // `WouldBlock` means that the write has timed out. The earlier requests are still in the socket, and may
+            // arrive. Callers could take them for undelivered if they failed as `Closed`, so they fail as `TimedOut`.
             if matches!(&error, TransportError::Io { source, .. } if source.kind() == ErrorKind::WouldBlock) {
                 fail_all(&self.waiting, || TransportError::TimedOut {
                     peer: self.peer.to_string(),
@@ -311,6 +314,7 @@ fn read_until_closed(mut reader: FrameReader, waiting: &Mutex<Waiting>, mut on_p
         if let Err(error) = reader.read_payload(&mut payload) {
             break error;
         }
+        // The block releases the lock before `done` runs. A call that has timed out has no entry any more.
         if let Some(done) = { waiting.lock().calls.remove(&frame.header.request) } {
             done(Ok((frame, payload)));
         }
@@ -320,6 +324,7 @@ fn read_until_closed(mut reader: FrameReader, waiting: &Mutex<Waiting>, mut on_p
     on_push(0, Bytes::new());
 }
 
+/// Marks the connection as closed, and fails every waiting call.
 fn fail_all(waiting: &Mutex<Waiting>, error: impl Fn() -> TransportError) {
     let calls = {
         let mut waiting = waiting.lock();

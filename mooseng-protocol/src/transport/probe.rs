@@ -18,7 +18,7 @@ use crate::status::{CallError, TransportError};
 
 /// The limit for each step. It allows for one lost SYN, and for the longest round trip between regions.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a step delays a stop.
+/// How often a waiting step calls `keep_waiting`, and so the longest that it delays a stop of the prober.
 const SLICE: Duration = Duration::from_millis(100);
 /// More than a jumbo frame holds.
 const LARGE_BYTES: usize = 10_000;
@@ -41,7 +41,7 @@ pub(super) struct ProbedConnection {
     pub(super) round_trip: Duration,
 }
 
-/// Why a test has not passed. The fault is `None` if the path works, and the server turns the caller away.
+/// Why a test has not passed. The fault is `PathFault::None` if the path works, and the server refuses the caller.
 pub(super) struct Failed {
     pub(super) fault: PathFault,
     pub(super) detail: String,

@@ -57,6 +57,7 @@ impl Worker {
                 let probe = Arc::new(probe);
                 let for_thread = Arc::clone(&probe);
                 let builder = thread::Builder::new().name("probe".into());
+                // If no thread can be started, this one runs the probe.
                 if builder.spawn_scoped(scope, move || self.probe(&for_thread)).is_err() {
                     self.probe(&probe);
                 }
@@ -75,7 +76,8 @@ impl Worker {
             }
         };
         let diagnosis = diagnose(&probe.paths, &probe.former, &mut test);
-        // A stop fails the remaining tests, which must not close any connection.
+        // When the prober stops, the remaining tests fail although their paths may work. That must not close any
+        // connection, so the diagnosis is then discarded.
         self.paths.end_probe(probe, if self.is_running() { diagnosis } else { Diagnosis::new() });
     }
 }

@@ -10,8 +10,8 @@ use crate::handshake::{Caller, HANDSHAKE_MAX};
 /// How long the other attempts outlast the first success.
 const SLICE: Duration = Duration::from_millis(50);
 
-/// Connects to all `masters` at once, and moves the first that admits the caller to the front, behind the leader that it
-/// names. The order stays if none does.
+/// Connects to all `masters` at once, and reorders them: first the leader that the fastest one names, then that fastest
+/// one, and then the rest. Only a master that admits the caller counts. The order stays if none does.
 #[doc(hidden)]
 pub fn prefer_responding(masters: &mut [String], caller: &Caller) {
     let first = OnceLock::new();
@@ -29,6 +29,7 @@ pub fn prefer_responding(masters: &mut [String], caller: &Caller) {
         }
     });
     if let Some((leader, responding)) = first.get() {
+        // `false` sorts first, and the sort is stable.
         masters.sort_by_key(|address| (address != leader, address != responding));
     }
 }

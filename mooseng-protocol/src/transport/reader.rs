@@ -72,7 +72,8 @@ impl FrameReader {
                 received => break received,
             }
             progress.observe(self.socket.traffic(), waited);
-            // The slice before a sample counts too.
+            // The idle time counts from a sample, and the slice before that sample counts too, so one slice less makes
+            // up the timeout.
             if progress.idle(waited) >= slice * (slices - 1) {
                 let deadline_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
                 break Err(TransportError::TimedOut { peer: self.peer.to_string(), deadline_ms });
@@ -193,6 +194,7 @@ impl FrameReader {
         self.payload_left -= skipped;
     }
 
+    /// Appends up to `want` bytes to `input`, with one read from the socket.
     fn fill(&mut self, want: usize) -> Result<(), TransportError> {
         let have = self.input.len();
         self.input.resize(have + want, 0);

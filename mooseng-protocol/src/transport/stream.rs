@@ -177,6 +177,7 @@ fn check_format_versions(hello: &pb::Hello, local: &pb::HelloReply) -> Result<()
             local.name
         ));
     }
+    // `level` is the cluster's format version, or 0 if this node does not know it.
     let cluster_version =
         u16::try_from(local.level).map(FormatVersion::from_raw).ok().filter(|version| version.raw() > 0);
     match cluster_version {

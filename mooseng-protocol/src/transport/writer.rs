@@ -15,6 +15,7 @@ use crate::status::TransportError;
 pub struct FrameWriter {
     socket: Arc<Socket>,
     peer: Arc<str>,
+    /// The *head* of the frame that is being sent: its encoded header and body, without the payload.
     scratch: Vec<u8>,
 }
 
@@ -35,14 +36,14 @@ impl FrameWriter {
         if payload.is_empty() { self.flush_head() } else { self.flush_with(payload, &mut || false) }
     }
 
-    /// Tells the sender of `request` that it is progressing, which restarts the sender's timeout.
+    /// Reports to the sender of `request` that it is progressing, which restarts the sender's timeout.
     #[doc(hidden)]
     pub fn send_progress_report(&mut self, request: Header) -> Result<(), TransportError> {
         self.send(Header { flags: FLAG_PUSH, deadline_ms: 0, ..request }, &pb::Empty {}, &[])
     }
 
-    /// Sends as much of a frame as possible without blocking. If incomplete, returns the payload bytes sent, and
-    /// [`Self::finish`] must be called next.
+    /// Sends as much of a frame as possible without blocking. Returns `None` if all of it was sent. Otherwise it
+    /// returns the number of payload bytes sent, and [`Self::finish`] must be called next.
     pub fn begin(
         &mut self,
         header: Header,
@@ -85,6 +86,8 @@ impl FrameWriter {
         &self.peer
     }
 
+    /// Encodes the head of a frame with `payload` bytes into `scratch`. Nothing is written until `flush_head` or
+    /// `flush_with`.
     pub(super) fn send_head(
         &mut self,
         header: Header,
@@ -118,7 +121,8 @@ impl FrameWriter {
                 Ok(sent) => {
                     IoSlice::advance_slices(&mut rest, sent);
                     if !rest.is_empty() {
-                        // A short write has waited for the timeout too. The caller may sample its progress.
+                        // A short write has waited for the timeout too, so the caller may sample its progress. The
+                        // write has made progress, so the result is ignored.
                         keep_trying();
                     }
                 }

@@ -19,7 +19,9 @@ static POOL: Mutex<Vec<Box<[u8]>>> = Mutex::new(Vec::new());
 #[derive(Default)]
 pub(super) struct Buffer {
     own: Box<[u8]>,
+    /// A large slice from the pool. While there is one, it holds the bytes in place of `own`.
     borrowed: Option<Box<[u8]>>,
+    /// The filled bytes are those from `start` to `end`.
     start: usize,
     end: usize,
 }

@@ -69,6 +69,7 @@ impl TrafficKey {
     pub(super) fn seal(&mut self, content_type: u8, record: &mut [u8]) -> Result<(), Error> {
         let (header, body) = record.split_at_mut(HEADER);
         let [high, low] = u16::try_from(body.len()).map_err(|_| Error::EncryptError)?.to_be_bytes();
+        // 3, 3 is the version number of TLS 1.2, which the records of TLS 1.3 also state.
         header.copy_from_slice(&[DATA, 3, 3, high, low]);
         let (inner, tag) = body.split_at_mut(body.len() - TAG);
         inner[inner.len() - 1] = content_type;
@@ -93,6 +94,7 @@ impl TrafficKey {
         Ok((inner[length], length))
     }
 
+    /// Returns the IV, XORed with the record's sequence number, and advances that number. `None` if it is exhausted.
     fn next_nonce(&mut self) -> Option<Nonce> {
         let mut nonce = self.iv;
         for (byte, sequence) in nonce[NONCE_LEN - 8..].iter_mut().zip(self.sequence.to_be_bytes()) {
@@ -146,7 +148,9 @@ impl KeySchedule {
         self.update_requested.store(true, Ordering::Relaxed);
     }
 
+    /// Returns whether the peer has asked for a key update, and clears the request.
     pub(super) fn take_update_request(&self) -> bool {
+        // The load avoids an atomic write in the usual case that there is no request.
         self.update_requested.load(Ordering::Relaxed) && self.update_requested.swap(false, Ordering::Relaxed)
     }
 }
