@@ -1,6 +1,9 @@
 //! Decodes a request's body, and verifies it against its signature.
 //!
 //! Data is passed on before it is verified, so no chunk is held in memory. Nothing is published before the body has ended.
+//!
+//! A *chunk* here is one of S3's `aws-chunked` encoding: a header line `HEX_LENGTH;chunk-signature=…`, and then the
+//! data. A chunk of length 0 ends the data, and trailers may follow it. Unsigned chunks have only the length.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,8 +27,9 @@ pub(crate) const IDLE_MAX: Duration = Duration::from_secs(60);
 const LINES_MAX: usize = 1024;
 const TRAILER_SIGNATURE: &str = "x-amz-trailer-signature";
 
+/// The bytes of a body, as they arrive.
 pub(crate) type Pieces = BoxStream<'static, S3Result<Bytes>>;
-/// Set when the body has ended.
+/// The headers that follow a body. They are set when it has ended.
 pub(crate) type Trailers = Arc<OnceLock<HeaderMap>>;
 
 /// Returns the bytes as they arrive, with a limit on the pauses.
@@ -52,17 +56,18 @@ pub(crate) fn decoded(raw: Pieces, payload: Payload, trailers: Trailers) -> Piec
 
 enum Stage {
     Header,
-    /// The data that a chunk still lacks, and its signature.
+    /// The number of bytes that the chunk still lacks, and its signature.
     Data(usize, String),
     Trailers,
 }
 
-/// Pure.
+/// Extracts a body's content, and verifies its hash or the signatures of its chunks. Pure.
 struct Decoder {
     payload: Payload,
     stage: Stage,
-    /// Of the body, or of the present chunk.
+    /// The SHA-256 of the body, or of the present chunk.
     hash: Context,
+    /// What has arrived of the present chunk's header, or of the trailers.
     lines: Vec<u8>,
 }
 
@@ -79,6 +84,7 @@ impl Decoder {
         hex(std::mem::replace(&mut self.hash, Context::new(&SHA256)).finish().as_ref())
     }
 
+    /// Takes the next bytes of the body, and returns the content in them.
     fn feed(&mut self, mut input: Bytes) -> S3Result<Vec<Bytes>> {
         match self.payload {
             Payload::Unsigned => return Ok(vec![input]),
@@ -93,6 +99,7 @@ impl Decoder {
             if let Stage::Data(left, signature) = &mut self.stage {
                 let data = input.split_to(input.len().min(*left));
                 *left -= data.len();
+                // Only signed chunks need a hash.
                 if matches!(self.payload, Payload::Chunked(Some(_))) {
                     self.hash.update(&data);
                 }
@@ -120,6 +127,7 @@ impl Decoder {
     fn begin_chunk(&mut self) -> S3Result<()> {
         let line = std::mem::take(&mut self.lines);
         let line = str::from_utf8(&line).map_err(|_| malformed())?.trim();
+        // This is the line break behind the previous chunk's data.
         if line.is_empty() {
             return Ok(());
         }
@@ -141,6 +149,7 @@ impl Decoder {
         }
     }
 
+    /// Checks that the body is complete and is the signed one, and returns its trailers.
     fn finish(mut self) -> S3Result<HeaderMap> {
         let hash = self.take_hash();
         let chain = match (self.payload, self.stage) {

@@ -32,10 +32,12 @@ use crate::memory::Pool;
 use crate::metrics::Metrics;
 use crate::sorted::Directories;
 
-/// Each has a thread. One that has sent a change outlasts its connection.
+/// The most operations at once. Each has a thread, and one that has sent a change outlasts its connection, so the limit
+/// on connections does not bound them.
 pub(crate) const OPERATIONS_MAX: usize = 1024;
 const LABELS_MAX: usize = 8192;
 
+/// The state that all requests share.
 pub(crate) struct Shared {
     pub(crate) keys: Keys,
     pub(crate) domains: Domains,
@@ -43,11 +45,12 @@ pub(crate) struct Shared {
     pub(crate) url: String,
     pub(crate) directories: Directories,
     pub(crate) metrics: Metrics,
-    /// The attributes of files, by inode, change time and content version.
+    /// The encoded labels of files (see `label`), by inode, change time and content version.
     pub(crate) labels: Cache<(InodeId, i64, u64), Bytes>,
+    /// Has one permit, a *turn*, for each of the `OPERATIONS_MAX` operations.
     pub(crate) turns: Arc<Semaphore>,
     pub(crate) connections: Connections,
-    /// Downloads have their own pool, because stalled ones keep their part.
+    /// Downloads have their own pool, because a stalled one keeps its memory.
     pub(crate) download_memory: Pool,
     pub(crate) xml_memory: Pool,
     pub(crate) access_log: Option<AccessLog>,
@@ -63,7 +66,7 @@ pub(crate) struct Progress {
     pub(crate) operation: OnceLock<&'static str>,
     /// The object's key, if a form names it.
     pub(crate) form_key: OnceLock<String>,
-    /// The status of the outcome, if the response has begun before it.
+    /// The status of the outcome, if `keep_alive` has begun the response with status 200 before it was known.
     pub(crate) late_status: OnceLock<StatusCode>,
 }
 
@@ -92,7 +95,7 @@ pub(crate) struct Authenticated {
 }
 
 impl Authenticated {
-    /// Its body is empty.
+    /// Creates the request with an empty body, and records its key in `progress`.
     pub(crate) fn new(head: &Parts, key: Arc<Key>, progress: &Arc<Progress>) -> Self {
         progress.key.set(Arc::clone(&key)).ok();
         let Parts { method, uri, headers, .. } = head.clone();
@@ -108,7 +111,7 @@ impl Authenticated {
     }
 }
 
-/// The original request, on its way through `s3s`.
+/// The original request, which travels through `s3s` as an extension. The operation takes it out, once.
 #[derive(Clone)]
 pub(crate) struct Original(Arc<Mutex<Option<Authenticated>>>);
 
@@ -122,6 +125,7 @@ impl Original {
     }
 }
 
+/// One operation in progress, on its own thread.
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,
     /// The key's view of its export. It follows no symbolic link at the end of a path, and gets only single names.
@@ -131,12 +135,16 @@ pub(crate) struct Call {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Option<Pieces>,
     pub(crate) trailers: Trailers,
+    /// The headers of the response.
     pub(crate) reply: HeaderMap,
+    /// The operation's permit from `Shared::turns`. A download keeps it while it sends.
     pub(crate) turn: Arc<OwnedSemaphorePermit>,
+    /// Its target exists only while the client waits for the response.
     client: Weak<CancelOnDrop>,
 }
 
-/// Lasts while the client waits. Its end frees the thread, which an unreachable cell would otherwise keep.
+/// Exists while the client waits for the response. Dropping it cancels the operation's calls to the file system, which
+/// frees a thread that an unreachable cell would otherwise keep.
 #[derive(Default)]
 pub(crate) struct CancelOnDrop(pub(crate) Cancellation);
 
@@ -186,6 +194,7 @@ impl Shared {
         require!(method.is_safe() || !key.export.read_only, AccessDenied, "The key's export is read-only.");
         let turn = Arc::clone(&self.turns).try_acquire_owned().map_err(|_| s3_error!(SlowDown))?.into();
         let shared = Arc::clone(self);
+        // If the client disconnects, this future is dropped, and `waiting` with it.
         let waiting = Arc::new(CancelOnDrop::default());
         let begun = Instant::now();
         let client = Arc::downgrade(&waiting);
@@ -241,7 +250,8 @@ impl Call {
         Ok(())
     }
 
-    /// Fails if the host may name a bucket, although the path was taken to name it.
+    /// Fails if the request may be meant for another bucket. With a host outside the gateway's `domains`, the bucket is
+    /// taken from the path. But the client may have put it in the host, if that begins with a bucket's name.
     fn check_host(&self) -> Result<()> {
         let host = self.header("host").unwrap_or_default();
         for bucket in self.shared.domains.possible_buckets(host) {
@@ -254,6 +264,7 @@ impl Call {
         Ok(())
     }
 
+    /// Returns the view of the file system whose root is this bucket.
     pub(crate) fn bucket(&self, name: &str) -> Result<FileSystem> {
         require!(s3s::path::check_bucket_name(name), InvalidBucketName);
         Ok(if_found(self.fs.with_root(name))?

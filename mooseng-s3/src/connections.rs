@@ -1,4 +1,4 @@
-//! The open connections. At their limit, an idle one gives way to a new client.
+//! The open connections. At their limit, an idle one is closed to make room for a new client.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
-/// A client that has been silent for less is probably about to send a request.
+/// A connection is closed for another only after this idle time. Before that, its client is probably about to send a
+/// request.
 const IDLE_MIN: Duration = Duration::from_secs(1);
 /// How long a new client waits for a connection to end, before another is closed.
 const CLOSE_WAIT: Duration = Duration::from_millis(50);
@@ -24,8 +25,9 @@ enum Activity {
 
 pub(crate) struct Connection {
     activity: Mutex<Activity>,
-    /// Taken when it has to close.
+    /// `Some` until `close` has been called. It then no longer counts as idle, so it is not chosen twice.
     may_close: Mutex<Option<()>>,
+    /// Notifies the connection's task that it has to close.
     pub(crate) closing: Notify,
     _slot: OwnedSemaphorePermit,
 }
@@ -75,6 +77,7 @@ enum Admission {
 pub(crate) struct Connections {
     limit: usize,
     slots: Arc<Semaphore>,
+    /// The open connections, and ended ones until `admit` prunes them.
     all: Mutex<Vec<Weak<Connection>>>,
     admission: Mutex<Admission>,
 }

@@ -49,6 +49,7 @@ impl From<S3Error> for Error {
     }
 }
 
+/// Returns an error with a code that `s3s` does not define.
 pub(crate) fn custom(code: &str, status: StatusCode, message: &'static str) -> S3Error {
     let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
     error.set_status_code(status);
@@ -62,6 +63,7 @@ impl From<Error> for S3Error {
             Error::Io(error) => error,
         };
         match error.kind() {
+            // An operation reports a missing bucket or key itself (see `if_found`), so this is something else.
             ErrorKind::NotFound => s3_error!(
                 ServiceUnavailable,
                 "A directory, or the gateway's session, has been removed: try again."

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::call::Progress;
 use crate::xml;
 
-/// The time before the status, and between two blanks.
+/// How long an operation may take before status 200 is sent, and then the time between two blanks.
 const INTERVAL: Duration = Duration::from_secs(2);
 const DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
@@ -33,7 +33,8 @@ pub(crate) enum Sdk {
 }
 
 impl Sdk {
-    /// Returns `None` for any other client, which may take status 200 for success and delete the source.
+    /// Recognizes an SDK by its user agent. Returns `None` for any other client, which must not get an early status: it
+    /// may take 200 for success, and delete the source of a failed copy.
     pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
         let agent = headers.get(USER_AGENT)?.to_str().ok()?.to_ascii_lowercase();
         let names = |product: &str| agent.split(' ').any(|word| word.starts_with(product));
@@ -49,7 +50,9 @@ impl Sdk {
 
 /// What a body has yet to send.
 enum UnsentBody {
+    /// Blanks while the operation runs, and then its result or error.
     Outcome(Answer),
+    /// The error has been sent, and the connection must break.
     Break,
     Nothing,
 }
@@ -71,7 +74,8 @@ async fn next(rest: UnsentBody, sdk: Sdk, progress: Arc<Progress>) -> S3Result<O
     let mut answer = match rest {
         UnsentBody::Outcome(answer) => answer,
         UnsentBody::Break => {
-            // The connection sends the error first: a proxy that speaks HTTP/1.0 cannot see the break.
+            // Yielding lets the connection send the error document before it breaks. A proxy that speaks HTTP/1.0
+            // cannot see the break, so its client has only that document.
             tokio::task::yield_now().await;
             return Err(s3_error!(InternalError));
         }
@@ -83,6 +87,7 @@ async fn next(rest: UnsentBody, sdk: Sdk, progress: Arc<Progress>) -> S3Result<O
     let response = response.or_else(S3Error::to_http_response)?;
     progress.late_status.set(response.status()).ok();
     let document = xml::completed(&response.body().bytes().unwrap_or_default(), &progress.id);
+    // The body has already begun with the declaration.
     let document = document.trim_start_matches(DECLARATION).to_owned();
     if response.status().is_success() || sdk == Sdk::Botocore {
         return Ok(Some((document.into(), UnsentBody::Nothing)));

@@ -18,11 +18,13 @@ use tokio::sync::watch;
 use crate::config::Config;
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
-/// Unknown keys cause no more frequent requests.
+/// The shortest time between two fetches, however many requests with unknown keys arrive.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The age up to which a request uses the table without waiting for a newer one.
 const FRESH_FOR: Duration = Duration::from_secs(5);
-/// How long a request waits for newer keys, if its own is known and if not.
+/// How long a request waits for a newer table, if the present one has its key.
 const KNOWN_WAIT: Duration = Duration::from_millis(500);
+/// The same, if the present table lacks its key.
 const UNKNOWN_WAIT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Key {
@@ -42,13 +44,15 @@ impl Key {
     }
 }
 
-/// What the masters have last said.
+/// The keys and exports in the masters' last reply.
 #[derive(Default)]
 pub(crate) struct Table {
     pub(crate) fs: Option<FileSystem>,
     pub(crate) keys: HashMap<String, Arc<Key>>,
     pub(crate) exports: Vec<Arc<Export>>,
+    /// When the request for this table was sent; `None` until a fetch has succeeded.
     asked: Option<Instant>,
+    /// The error of the last fetch, if it failed.
     failure: Option<String>,
 }
 
@@ -99,12 +103,13 @@ pub fn probe(config: &Config) -> anyhow::Result<()> {
 pub(crate) struct Keys {
     pub(crate) table: watch::Receiver<Table>,
     wake: SyncSender<()>,
-    /// When the table was fetched for whose successor a request has waited in vain.
+    /// The `asked` of the last table that a request has waited to see replaced. While that table is still the present
+    /// one, the masters are not answering.
     overdue: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Keys {
-    /// Starts a thread that connects at the first [`Self::refresh`], and ends after the last clone.
+    /// Starts a thread that connects at the first [`Self::refresh`], and ends when the last clone is dropped.
     pub(crate) fn start(config: Config) -> std::io::Result<Self> {
         let (wake, woken) = sync_channel(1);
         let (sender, table) = watch::channel(Table::default());
@@ -112,15 +117,20 @@ impl Keys {
         Ok(Self { table, wake, overdue: Arc::default() })
     }
 
+    /// Makes the thread fetch the table soon.
     pub(crate) fn refresh(&self) {
+        // If the channel is full, a wake-up is pending already.
         self.wake.try_send(()).ok();
     }
 }
 
+/// Fetches the table every `POLL_EVERY`, and whenever it is woken.
 fn poll(config: &Config, woken: &Receiver<()>, table: &watch::Sender<Table>) {
     let mut connected = None;
+    // This waits for the first `refresh`. It fails if all `Keys` are dropped before that.
     let is_wanted = woken.recv().is_ok();
     while is_wanted && !table.is_closed() {
+        // The first successful connection is put back into `connected`, and serves all later fetches.
         let fs =
             connected.take().map_or_else(|| config.connect().context("cannot connect to the cluster"), Ok);
         match fs.and_then(|fs| Table::fetch(connected.insert(fs), config, config.url())) {
@@ -151,6 +161,8 @@ impl Keys {
         self.table.borrow().keys.values().cloned().collect()
     }
 
+    /// Returns a key. If the table lacks it or is old, it first waits for a table that was requested after this call
+    /// began. Only such a table shows that a key is unknown, because the key may have just been created.
     pub(crate) async fn find(&self, access_key: &str) -> S3Result<Arc<Key>> {
         let arrived = Some(Instant::now());
         let is_known = self.table.borrow().keys.contains_key(access_key);

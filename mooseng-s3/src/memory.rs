@@ -31,11 +31,12 @@ impl Shares {
 #[derive(Clone)]
 pub(crate) struct Pool(Arc<Semaphore>);
 
-/// A part of a pool, which returns when it is dropped.
+/// Bytes taken from a pool. They return to it when this is dropped.
 pub(crate) struct Lease {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
+/// Data together with the lease that accounts for it.
 struct Charged {
     data: Bytes,
     _lease: Lease,

@@ -28,6 +28,7 @@ pub(crate) fn create(
         InvalidArgument,
         "A key that ends with a slash is a directory, and has no content."
     );
+    // A caller that may not create the object is refused now, before it uploads any part.
     crate::tree::retrying(|| Ok(place.nearest()?.access("/", WRITE | SEARCH)?))?;
     let depth = crate::tree::retrying(|| Ok(place.accounting_depth()?))? as u32;
     let mut label = Label {
@@ -37,6 +38,8 @@ pub(crate) fn create(
         ..Label::of_request(call)?
     };
     if let Some(checksum) = &mut label.checksum {
+        // A composite checksum is computed from the checksums of the parts, and not from the full object. It is the
+        // default for every algorithm but CRC-64/NVME.
         checksum.is_composite = input
             .checksum_type
             .map_or(checksum.algorithm != "crc64nvme", |kind| kind.as_str() == "COMPOSITE");
@@ -69,11 +72,12 @@ fn store_part(
     let upload = Upload::find(&bucket, key, id)?;
     let planned = upload.plan.label.checksum.clone();
     let stated = Checksum::requested(call)?;
+    // The algorithms can differ only if both the upload and this request name one.
     let agrees = planned.iter().zip(&stated).all(|(a, b)| a.algorithm == b.algorithm);
     require!(agrees, InvalidRequest, "The upload was created with another checksum algorithm.");
     let label = Label { checksum: planned.or(stated), ..Label::default() };
     let stored = parts::store(call, &upload, (number, length), label, fill);
-    // An abort of the upload explains a failure best.
+    // If the upload was aborted meanwhile, that explains the failure best, and `find` returns its error instead.
     if stored.is_err() {
         Upload::find(&bucket, key, id)?;
     }

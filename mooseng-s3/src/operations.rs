@@ -11,6 +11,8 @@ use crate::{attributes, buckets, cors, download, listing, multipart, screen, tag
 
 pub(crate) struct Operations(pub(crate) Arc<Shared>);
 
+// Each row has the method of `s3s::S3` with its input and output, the function that serves it, and the query parameters
+// that it accepts.
 macro_rules! operations {
     ($($name:ident($input:ident) -> $output:ident = $function:path, $parameters:expr;)*) => {
         /// The query parameters of each operation.
@@ -26,7 +28,10 @@ macro_rules! operations {
 }
 
 impl Operations {
-    /// The box saves a minute of every build: the compiler would otherwise prove for each operation that the future is `Send`.
+    /// Checks an operation's query parameters, and runs `function` on a thread.
+    ///
+    /// The box saves a minute of every build: the compiler would otherwise prove for each operation that the future is
+    /// `Send`.
     fn serve<I: Send + 'static, O: Send + 'static>(
         &self,
         name: &'static str,

@@ -23,6 +23,7 @@ const BUFFER_BYTES: usize = 128 << 10;
 /// How long a client may leave a response unread.
 const STALL_MAX_MS: u32 = 600_000;
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// How long a connection's further input is read and discarded after its last response.
 const LINGER_MAX: Duration = Duration::from_secs(10);
 
 /// Sets the options that connections inherit.
@@ -37,6 +38,7 @@ pub(crate) fn adopt(listener: std::net::TcpListener) -> io::Result<TcpListener> 
 pub(crate) async fn serve(listener: TcpListener, certificate: Option<Arc<Certificate>>, front: Front) {
     loop {
         let Ok((socket, peer)) = listener.accept().await else {
+            // An error such as a lack of descriptors lasts for a while, so the loop must not spin.
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
@@ -51,6 +53,7 @@ pub(crate) async fn serve(listener: TcpListener, certificate: Option<Arc<Certifi
         tokio::spawn(async move {
             let Some(tls) = tls else { return serve_connection(socket, peer, &connection, front).await };
             let handshake = unless_closed(&connection, timeout(HANDSHAKE_MAX, tls.accept(socket))).await;
+            // Otherwise the connection had to close, or its handshake timed out or failed.
             if let Some(Ok(Ok(stream))) = handshake {
                 serve_connection(stream, peer, &connection, front).await;
             }
@@ -58,7 +61,7 @@ pub(crate) async fn serve(listener: TcpListener, certificate: Option<Arc<Certifi
     }
 }
 
-/// Returns `None` if the connection has to close first.
+/// Awaits `work`. Returns `None` if the connection is asked to close before that ends.
 async fn unless_closed<T>(connection: &Connection, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), pin!(connection.closing.notified())).await {
         Either::Left((result, _)) => Some(result),
@@ -79,6 +82,7 @@ async fn serve_connection(
     {
         let mut conversation = pin!(http.serve_connection(TokioIo::new(&mut stream), service));
         if unless_closed(connection, conversation.as_mut()).await.is_none() {
+            // The connection has to close. One that has had a request first completes its present response.
             if !connection.is_new() {
                 conversation.as_mut().graceful_shutdown();
                 conversation.await.ok();

@@ -1,4 +1,6 @@
 //! Finds and verifies a request's signature. Pure.
+//!
+//! Versions 2 and 4 are those of AWS's signature scheme. Version 2 is accepted here only in a presigned URL.
 
 mod version_2;
 mod version_4;
@@ -44,7 +46,8 @@ pub(crate) fn effective_headers(head: &Parts) -> S3Result<HeaderMap> {
     let mut headers = head.headers.clone();
     for (name, value) in screen::query(&head.uri) {
         let name = name.to_ascii_lowercase();
-        // A URL of version 4 also has the signature's own parameters, and may have the checksum of an empty body.
+        // In a URL of version 4, not every `x-amz-` parameter stands for a header: it also has the signature's own
+        // parameters, and may have the checksum of an empty body.
         let is_header = if is_version_2 {
             name.starts_with("x-amz-")
         } else {
@@ -69,7 +72,7 @@ fn mismatch() -> s3s::S3Error {
 }
 
 impl Claim {
-    /// Checks all that needs no secret.
+    /// Finds the request's signature, and makes all checks that need no secret.
     pub(crate) fn of(head: &Parts, now: SystemTime) -> S3Result<Self> {
         if parameter(head, "Signature").is_some() {
             return version_2::Claim::in_url(head, now).map(Self::Version2);
@@ -88,7 +91,8 @@ impl Claim {
         }
     }
 
-    /// `host_bucket` is the bucket that the host names.
+    /// Verifies the signature, and returns what it states about the body. `host_bucket` is the bucket that the host
+    /// names.
     pub(crate) fn verify(self, head: &Parts, host_bucket: Option<&str>, secret: &str) -> S3Result<Payload> {
         match self {
             Self::Version2(claim) => claim.verify(head, host_bucket, secret).map(|()| Payload::Unsigned),

@@ -1,4 +1,4 @@
-//! The certificate for HTTPS, which follows its files.
+//! The certificate for HTTPS, which is reloaded when its files change.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const REMEDY: &str = "tls_certificate_file and tls_key_file must hold a certific
 pub(crate) struct Certificate {
     /// The chain and the key.
     files: [PathBuf; 2],
-    /// Their last usable texts, and what was made of them.
+    /// The last usable texts of the two files, and the acceptor that was built from them.
     loaded: Mutex<([String; 2], TlsAcceptor)>,
 }
 
@@ -42,6 +42,7 @@ impl Certificate {
     /// Returns `None` for a gateway that serves HTTP.
     pub(crate) fn load(config: &Config) -> anyhow::Result<Option<Arc<Self>>> {
         let Some(chain) = &config.tls_certificate_file else { return Ok(None) };
+        // Without a key file, the certificate's file must also hold the key.
         let files = [chain, config.tls_key_file.as_ref().unwrap_or(chain)].map(PathBuf::clone);
         let texts = read(&files).context(REMEDY)?;
         let acceptor = acceptor(&texts).context(REMEDY)?;
@@ -63,6 +64,7 @@ impl Certificate {
         Ok(())
     }
 
+    /// Reloads the files every `RELOAD_EVERY`, and never returns.
     pub(crate) async fn follow(self: Arc<Self>) {
         let mut failures = 0_u64;
         loop {
@@ -73,7 +75,8 @@ impl Certificate {
                 continue;
             };
             failures += 1;
-            // The two files are not replaced at the same moment.
+            // The two files are not replaced at the same moment, so a single failure is normal. Only the second in a
+            // row is logged.
             if failures == 2 {
                 tracing::warn!("keeping the old certificate; {REMEDY}: {error:#}");
             }

@@ -6,7 +6,8 @@ use quick_xml::events::Event;
 use s3s::xml::{Deserialize, Deserializer, Serialize, Serializer};
 use s3s::{S3Result, s3_error};
 
-/// Replaces CDATA, which `s3s` would drop, and character references, most of which it would refuse.
+/// Returns the XML with ordinary escaped text in place of CDATA, which `s3s` would drop, and of character references,
+/// most of which it would refuse.
 pub(crate) fn plain(xml: &[u8]) -> S3Result<Vec<u8>> {
     let malformed = || s3_error!(MalformedXML, "The body is not well-formed XML in UTF-8.");
     let xml = str::from_utf8(xml).map_err(|_| malformed())?.trim_start_matches('\u{feff}');
@@ -40,7 +41,7 @@ pub(crate) fn completed(xml: &[u8], request_id: &str) -> String {
     let xml = String::from_utf8_lossy(xml).replace('\r', "&#13;");
     match xml.strip_suffix("</Error>") {
         Some(open) => format!("{open}<RequestId>{request_id}</RequestId></Error>"),
-        // Only here S3 has an ETag without quotes.
+        // This is the only response in which S3 has an ETag without quotes.
         None if xml.ends_with("</GetObjectAttributesResponse>") => {
             xml.replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>")
         }

@@ -1,4 +1,7 @@
 //! Verifies a form's policy, and holds the form to it. Pure.
+//!
+//! A *form* is a browser's upload with POST. Its *policy* is a signed JSON document, in Base64, with an expiry and
+//! conditions on the form's fields.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,10 +14,11 @@ use crate::content::BODY_BYTES_MAX;
 use crate::error::require;
 use crate::signature::{self, Scope};
 
-/// By their names in lower case.
+/// The fields of a form, by their names in lower case.
 pub(super) type Fields = BTreeMap<String, String>;
 
-/// The fields that need no condition.
+/// The fields that hold the policy and its signature. They need no condition, and neither do those with one of the
+/// `FREE_PREFIXES`.
 const FREE: [&str; 4] = ["awsaccesskeyid", "policy", "signature", "x-amz-signature"];
 const FREE_PREFIXES: [&str; 2] = ["x-amz-checksum-", "x-ignore-"];
 
@@ -67,6 +71,7 @@ impl<'a> Signed<'a> {
             }
             Signer::Version4(scope) => scope.verify(self.policy, self.signature, secret)?,
         }
+        // A policy that does not decode becomes JSON's null, which fails the check below.
         let text = base64_simd::STANDARD.decode_to_vec(self.policy).unwrap_or_default();
         let json: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
         let has_time = json["expiration"].as_str().is_some_and(|time| time.contains('T'));
@@ -79,7 +84,8 @@ impl<'a> Signed<'a> {
     }
 }
 
-/// Returns the lengths that the file may have.
+/// Checks that the form meets every condition of the policy, and that every field has a condition. Returns the lengths
+/// that the file may have.
 pub(super) fn check(
     policy: &PostPolicy,
     fields: &Fields,
@@ -94,7 +100,7 @@ pub(super) fn check(
     for condition in &policy.conditions {
         let (field, holds) = match condition {
             Condition::Eq { field, value: wanted } => (field, value(field).unwrap_or_default() == wanted),
-            // A browser takes the last of several types.
+            // The value may list several types, of which a browser takes the last, so each must have the prefix.
             Condition::StartsWith { field, prefix } if field == "content-type" => (
                 field,
                 value(field)
