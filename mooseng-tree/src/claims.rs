@@ -19,7 +19,8 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Runs `work` with all of the keys. It must not claim more.
+    /// Waits until all of the keys are free, and holds them while `work` runs. `work` must not claim more, which could
+    /// deadlock.
     pub(crate) fn with<T>(&self, keys: &[Key], work: impl FnOnce() -> T) -> T {
         let mut held = self.held.lock();
         self.released.wait_while(&mut held, |held| keys.iter().any(|key| held.contains(key)));

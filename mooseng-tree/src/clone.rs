@@ -1,6 +1,8 @@
-//! Copies a file or a tree on a mount out of a snapshot, which is a temporary one unless the source is in one.
+//! Copies a file or a tree on a mount. The copy is made from a snapshot: the one that the source is in, or else a
+//! temporary one.
 //!
-//! A job of the masters does that. Where they run none, this process makes the calls itself.
+//! The masters normally do the work, as a job (see `job`). If they cannot (`NeedsMount`), this process makes the calls
+//! itself.
 
 use std::ffi::OsStr;
 use std::fs::Metadata;
@@ -52,7 +54,8 @@ fn clone(source: &Path, destination: &Path, observer: &dyn Observer) -> Result<u
     })
 }
 
-/// Opens a source that can be cloned into `parent`. A directory is its own entry `.`.
+/// Opens a source that can be cloned into `parent`. Returns a directory, the source's name in it, and the source's
+/// attributes. A source that is a directory is returned as its own entry `.`.
 fn open_source<'a>(source: &'a Path, parent: &Directory) -> Result<(Directory, &'a OsStr, Metadata)> {
     let stat = source.symlink_metadata().with_context(|| escape::path(source))?;
     let place = |stat: &Metadata| (stat.dev(), InodeId::from_raw(stat.ino()).cell());
@@ -93,8 +96,11 @@ pub(crate) fn with_frozen<T>(
     }
     from.flush_mount()?;
     let token = SystemEntropy.next_u64();
+    // This is the first request for the temporary snapshot. Its reply lists the cells that are attached below the
+    // directory, whose content the snapshot lacks.
     let junctions = match FileRequest::HoldSnapshot(token).ask::<pb::CreateSnapshotReply>(&from.entry(".")) {
-        // Only a directory's owner may take its snapshot. The copier detects a change of a single file.
+        // Only a directory's owner may take its snapshot. A single file is copied without one, because the copier
+        // detects a change of it.
         Err(FileRequestError::NotOwner | FileRequestError::Confined) if !stat.is_dir() => {
             return copy(&from);
         }
@@ -130,10 +136,11 @@ impl TemporarySnapshot<'_> {
             .enter(snapshot::DIRECTORY.as_ref())?
             .enter(snapshot::temporary_name(self.token).as_ref())?;
         thread::scope(|scope| {
+            // The sender is dropped when `work` returns, which ends the renewing thread.
             let (_working, ended) = mpsc::sync_channel::<()>(0);
             scope.spawn(move || {
                 while ended.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
-                    // If it expires, the copy fails.
+                    // A failed renewal is ignored: if the snapshot expires, the copy fails.
                     self.renew().ok();
                 }
             });
@@ -144,7 +151,7 @@ impl TemporarySnapshot<'_> {
 
 impl Drop for TemporarySnapshot<'_> {
     fn drop(&mut self) {
-        // Otherwise it expires.
+        // A failure is ignored, because the snapshot then expires.
         FileRequest::ReleaseSnapshot(self.token)
             .apply::<pb::CreateSnapshotReply>(&self.directory.entry("."))
             .ok();

@@ -1,4 +1,6 @@
 //! Copies a tree with `copy_file_range`, and moves it into place when it is complete.
+//!
+//! The copy is built in a *stage*, a private directory inside the destination's parent.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
@@ -22,12 +24,13 @@ use crate::walk;
 
 /// The objects that are copied at once. Their requests share log entries.
 const THREADS: usize = 16;
-/// The bytes per call: whole chunks, and below the kernel's limit.
+/// The bytes per call of `copy_file_range`: 31 whole chunks of 64 MiB, which is below the kernel's limit of 2 GiB.
 const CALL_BYTES: usize = 31 << 26;
 
 /// Copies objects, and keeps the hard links among them.
 pub(crate) struct Copier<'a> {
-    /// Has a further name of each copy with several, by the original's inode number.
+    /// For each original with several names, this directory has a hard link to its copy, named after the original's
+    /// inode number. The other names are linked from there.
     links: &'a Directory,
     claims: Claims,
     pool: ThreadPool,
@@ -73,7 +76,7 @@ impl<'a> Copier<'a> {
         }
         let state = |stat: &Metadata| (stat.ino(), stat.len(), stat.ctime(), stat.ctime_nsec());
         ensure!(state(&from.stat(name)?) == state(&stat), "{} has changed during the copy", from.show(name));
-        // A directory that changes its parent must be writable.
+        // A directory that changes its parent must be writable, so a read-only one is writable during the rename.
         let read_only = (stat.is_dir() && stat.mode() & 0o200 == 0).then(|| File::open(&copy)).transpose()?;
         if let Some(directory) = &read_only {
             rustix::fs::fchmod(directory, Mode::from_raw_mode(stat.mode() | 0o200))?;
@@ -87,7 +90,8 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// `class` is what new objects in the target directory get, if that is known.
+    /// Copies an object, and all that is below it. `class` is the storage class that new objects in the target
+    /// directory inherit; empty if that is not known.
     fn copy(
         &self,
         (from, name): Entry<'_>,
@@ -127,6 +131,8 @@ impl<'a> Copier<'a> {
     /// Links a name to the first copy of its file, or makes that copy.
     fn link(&self, original: &Original<'_>, copy: &Path) -> Result<()> {
         let first = self.links.entry(original.stat.ino().to_string());
+        // The name needs a copy of its own if there is no first copy yet, or if that is under another quota or has too
+        // many links.
         match fs::hard_link(&first, copy) {
             Err(error)
                 if matches!(
@@ -137,7 +143,8 @@ impl<'a> Copier<'a> {
         }
         copy_leaf(original, copy, "")?;
         match fs::hard_link(copy, &first) {
-            // Under another quota, each name gets a file of its own.
+            // The copy need not become the first: one may exist already, and under another quota each name gets a file
+            // of its own.
             Err(error) if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::CrossesDevices) => {
                 Ok(())
             }
@@ -154,7 +161,8 @@ fn copy_leaf(original: &Original<'_>, copy: &Path, class: &str) -> Result<()> {
     } else if !stat.is_file() {
         rustix::fs::mknodat(CWD, copy, FileType::from_raw_mode(stat.mode()), Mode::empty(), stat.rdev())?;
     } else {
-        // The stage is private. After the file shares chunks, `stat` and `chmod` each take a request.
+        // The stage is private, so the file can have its permissions from the start. Its mode is set and its attributes
+        // are read before it shares chunks, because `chmod` and `stat` then each take a request.
         let mode = stat.mode() & 0o777 | 0o600;
         let target = File::options().write(true).create_new(true).mode(mode).open(copy)?;
         let made = target.metadata()?;
@@ -168,7 +176,7 @@ fn copy_leaf(original: &Original<'_>, copy: &Path, class: &str) -> Result<()> {
                 left -= copied as u64;
             }
         }
-        // While the file is open, its attributes travel with its content.
+        // The attributes are set while the file is still open, so that the mount sends them together with its content.
         return original.complete(copy, &made);
     }
     original.apply_to(copy)

@@ -1,4 +1,5 @@
-//! Renews the marks of directories that were only dated, as with `touch`.
+//! Renews the marks of directories that were only *dated*: their time was set, as with `touch`, and their entries are
+//! unchanged. A *mark* is the extended attribute that allows `mfsrmsnapshot` to remove an object.
 //!
 //! A directory's mark holds its modification time, so that it lapses with a change of the entries. MooseFS keeps the mark
 //! of a directory whose time is set, and nightly jobs date their snapshots in this way.
@@ -41,7 +42,8 @@ fn renew_marks_in(directory: &Directory, observer: &dyn Observer) -> Result<u64>
             has_unmarked_special = true;
         }
     }
-    // A symbolic link or special file without a mark goes with a marked directory, so a user's own would be lost.
+    // The removal of a marked directory also takes its symbolic links and special files without a mark. One that a user
+    // has added would be lost, so its directory gets no new mark.
     if is_dated(&stat) && !has_unmarked_special && !mark::is_set(&path, &stat) {
         mark::set(&path, stat.ino(), &stat)?;
         renewed += 1;
@@ -49,7 +51,8 @@ fn renew_marks_in(directory: &Directory, observer: &dyn Observer) -> Result<u64>
     Ok(renewed)
 }
 
-/// A change of the entries makes the modification time equal to the change time, and leaves the access time behind.
+/// Whether a directory's modification time appears to have been set explicitly. A change of the entries would have made
+/// it equal to the change time, and left the access time behind.
 ///
 /// A wrong answer loses nothing, because each entry needs a mark of its own.
 fn is_dated(stat: &Metadata) -> bool {

@@ -38,7 +38,8 @@ use crate::observer::Observer;
 use crate::walk;
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
-/// By then the masters have ended the session of a killed pass, whose leases would keep chunks from being shared.
+/// How long a pass waits after a killed one. By then the masters have ended the killed pass's session, whose leases
+/// would keep chunks from being shared.
 const PREDECESSOR_ENDS: Duration = Duration::from_secs(4);
 
 /// Makes one pass, which copies what has changed since the last. An object that fails is listed in the totals, and does
@@ -57,6 +58,7 @@ pub fn run(
 
 /// Runs the pass in a pool, and closes the destination also after a failure.
 fn supervise(job: &Job<'_>, progress: &mut dyn FnMut(Progress)) -> Result<Totals> {
+    // The worker holds `running` until it returns, which ends the loop that reports the progress.
     let (running, ended) = sync_channel::<()>(0);
     let mut done = Ok(());
     walk::pool(job.options.jobs.into())?.in_place_scope(|scope| {
@@ -81,6 +83,7 @@ fn work(job: &Job<'_>) -> Result<()> {
     match (job.options.dry_run, job.options.verify) {
         (false, _) => copy(job)?,
         (true, false) => visit::run(job, &estimate::Estimate)?,
+        // A dry run with `verify` only compares.
         (true, true) => {}
     }
     if job.options.verify {
@@ -94,10 +97,13 @@ fn work(job: &Job<'_>) -> Result<()> {
 }
 
 fn copy(job: &Job<'_>) -> Result<()> {
+    // A pass removes this record at its end, so one that is present is from a killed pass.
     if job.state.get::<()>(Table::Running, &[])?.is_some() {
         SystemClock::default().sleep(PREDECESSOR_ENDS);
     }
     job.state.put(Table::Running, &[], &())?;
+    // The record states that no copy has an outdated class. If some may have one, it is written only below, after a
+    // pass without failures has checked them all.
     if !job.checks_all_classes {
         job.classes.record_names(&job.state)?;
     }
@@ -106,7 +112,8 @@ fn copy(job: &Job<'_>) -> Result<()> {
         true => Ok(()),
         false => job.classes.record_names(&job.state),
     });
-    // Also after a failure, the finished copies are recorded and the quotas return.
+    // Also after a failure, the finished copies are recorded and the lifted quotas are set again. The first error is
+    // returned only afterwards.
     let recorded = job.checkpoint();
     let quotas_applied = quotas::apply(job);
     let unmarked = job.state.remove(Table::Running, &[]);

@@ -17,10 +17,10 @@ use crate::directory::Directory;
 use crate::error::{Interrupted, NeedsMount};
 use crate::observer::Observer;
 
-/// The bounds of the pause between two questions.
+/// The bounds of the pause between two requests for the job's status.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// How often a request is offered to a mount that forgets it, because its daemon was replaced.
+/// How often a request is left with a mount. The mount forgets it if its daemon is replaced before it is executed.
 const OFFERS_MAX: usize = 4;
 
 /// The way to the leader, and the directory that changes.
@@ -35,6 +35,7 @@ pub(crate) enum Route<'a> {
 pub(crate) struct Job<'a> {
     route: Route<'a>,
     pub(crate) task: Task,
+    /// The random number that identifies the job in each request.
     token: Cell<u64>,
 }
 
@@ -47,7 +48,7 @@ impl<'a> Job<'a> {
         Self { route, task, token: token.into() }
     }
 
-    /// Sends one request. If the same job is running already, later ones refer to that.
+    /// Sends one request. If the same job is running already, the reply has that job's token, which later requests use.
     pub(crate) fn ask(&self, action: TreeJobAction) -> Result<schema::TreeJobReply> {
         let token = self.token.get();
         let task = Some(self.task.clone());
@@ -57,7 +58,7 @@ impl<'a> Job<'a> {
                 masters.call_leader(&schema::TreeJobRequest { directory, ..request })?
             }
             Route::Mount { source, directory } => match through_mount(source, directory, &request) {
-                // The calls of a client then work, or name the cause.
+                // The caller falls back to ordinary calls on the mount, which either work or name the cause.
                 Err(
                     FileRequestError::Unsupported
                     | FileRequestError::MastersTooOld
@@ -84,6 +85,7 @@ impl<'a> Job<'a> {
                 }
                 action = TreeJobAction::Cancel;
             }
+            // The pause is a sixteenth of the time that has passed, so the end of a short job is noticed soon.
             clock.sleep((clock.monotonic() / 16).clamp(PAUSE_MIN, PAUSE_MAX));
             status =
                 self.ask(action).context("the masters go on; repeat the command to wait for the result")?;
@@ -91,13 +93,16 @@ impl<'a> Job<'a> {
         require_success(status)
     }
 
-    /// A clone of a live tree first needs a snapshot.
+    /// Starts the job, and returns its first status. A clone of a live tree first needs a snapshot, so the request is
+    /// repeated while the job is `Waiting` for that.
     fn start(&self, observer: &dyn Observer) -> Result<schema::TreeJobReply> {
         let last = Cell::new(schema::TreeJobReply::default());
         let is_first = Cell::new(true);
         let ask = || {
-            // A snapshot that is about to be taken would stay without its job.
-            let may_stop = is_first.replace(false) || last.take().blocking_session != 0;
+            // A snapshot that is about to be taken would stay without its job. The caller may therefore stop only
+            // before the first request, or while a writer blocks the snapshot.
+            let may_stop = is_first.get() || last.take().blocking_session != 0;
+            is_first.set(false);
             ensure!(!(observer.should_stop() && may_stop), Interrupted);
             let status = self.ask(TreeJobAction::Start)?;
             let is_taken = status.state() != TreeJobState::Waiting;
@@ -110,6 +115,8 @@ impl<'a> Job<'a> {
     }
 }
 
+/// Has a mount send the request: `offer` leaves it with the mount, and `ask` executes it. `Unsupported` from that last
+/// step may mean that the mount has forgotten the request, so it is offered again.
 fn through_mount(
     source: &Directory,
     directory: &Directory,
@@ -142,13 +149,13 @@ pub(crate) fn require_success(status: schema::TreeJobReply) -> Result<schema::Tr
     }
 }
 
-/// Returns why a job has failed, or has left its first object.
+/// Returns why a job has failed, or why the first object that it could not remove had to stay.
 pub(crate) fn problem(status: &schema::TreeJobReply) -> anyhow::Error {
     let error = anyhow!(io::Error::from_raw_os_error(status.errno.cast_signed()));
     if status.path.is_empty() { error } else { error.context(escape::raw_name(&status.path)) }
 }
 
-/// Returns the number of objects that a removal has taken, if it has left none.
+/// Returns the number of objects that a job has removed. Fails if any object had to stay.
 pub(crate) fn require_all(status: &schema::TreeJobReply) -> Result<u64> {
     match status.left {
         0 => Ok(status.objects),

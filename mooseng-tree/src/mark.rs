@@ -1,4 +1,7 @@
 //! Sets and tests the [`mark`] of files and directories through a mount.
+//!
+//! The mark is an extended attribute that allows `mfsrmsnapshot` to remove an object. Its value describes the object,
+//! so it lapses when that changes.
 
 use std::fs::Metadata;
 use std::io;
@@ -29,6 +32,7 @@ pub(crate) fn was_set(path: &Path, stat: &Metadata) -> bool {
     read(path, name).is_some_and(|found| mark::is_for(&found, stat.ino()))
 }
 
+/// Returns an extended attribute; `None` if it is missing or unreadable, or longer than any mark.
 fn read(path: &Path, name: &str) -> Option<Vec<u8>> {
     let mut found = [0; 128];
     let length = lgetxattr(path, name, &mut found[..]).ok()?;

@@ -19,7 +19,7 @@ fn rename((from, name): (&Directory, &OsStr), (to, new_name): (&Directory, &OsSt
     Ok(rustix::fs::renameat_with(CWD, from.entry(name), CWD, to.entry(new_name), RenameFlags::NOREPLACE)?)
 }
 
-/// Frees a name. The restore then removes its object, like any that was added.
+/// Frees a name, by giving its object a temporary one. The restore then removes that object, like any that was added.
 fn free_name(directory: &Directory, name: &OsStr) -> Result<()> {
     match directory.stat(name) {
         Ok(_) => rename((directory, name), (directory, &temporary_name())),
@@ -27,7 +27,8 @@ fn free_name(directory: &Directory, name: &OsStr) -> Result<()> {
     }
 }
 
-/// Returns the directory and the name of a path below `root`, and `creates` the directories that are missing.
+/// Returns the directory and the name of a path below `root`. With `creates`, it makes the missing directories above
+/// that name.
 fn resolve<'a>(root: &Directory, path: &'a Path, creates: bool) -> Result<(Directory, &'a OsStr)> {
     let mut names = path.iter();
     let mut at = root.enter(".".as_ref())?;
@@ -42,25 +43,26 @@ fn resolve<'a>(root: &Directory, path: &'a Path, creates: bool) -> Result<(Direc
     Ok((at, last))
 }
 
-/// Returns whether any directory had been renamed between the snapshots `wanted` and `kept`.
+/// Moves the directories below `live` back to where the snapshot `wanted` has them. `kept` is a fresh snapshot of
+/// `live`. Returns whether any directory had been renamed between the two snapshots.
 pub(crate) fn undo(wanted: &Object, kept: &Object, live: Entry<'_>, observer: &dyn Observer) -> Result<bool> {
     if !wanted.stat.is_dir() || !kept.stat.is_dir() {
         return Ok(false);
     }
-    // Each one takes a descriptor.
+    // Each renamed directory keeps a descriptor of its parent open.
     mooseng_env::daemon::raise_open_files();
     let changes = changes::compare(Some(wanted), Some(kept))?;
     let wanted = wanted.nearest_directory()?;
     let live = &enter_kept(live, &kept.stat)?;
     let mut moved = Vec::new();
     for (path, change) in &changes {
-        if let Change::Renamed(now) = change
+        if let Change::Renamed(present_path) = change
             && wanted.stat(path.as_os_str())?.is_dir()
         {
-            moved.push((path, resolve(live, now, false)?, temporary_name()));
+            moved.push((path, resolve(live, present_path, false)?, temporary_name()));
         }
     }
-    // All step aside first, because they may have changed places. Parents then return before their children.
+    // All get a temporary name first, because they may have changed places. Parents then return before their children.
     for (_, (parent, name), aside) in &moved {
         rename((parent, name), (parent, aside)).with_context(|| parent.show(name))?;
     }
@@ -69,6 +71,7 @@ pub(crate) fn undo(wanted: &Object, kept: &Object, live: Entry<'_>, observer: &d
             free_name(&to, new_name).and_then(|()| rename((parent, aside), (&to, new_name)))
         });
         if let Err(error) = returned {
+            // The restore removes the directory under either name, so a failure of this rename is ignored.
             rename((parent, aside), (parent, name)).ok();
             observer.notice(&format!(
                 "{} is restored as a copy, without any quota or export: {error}",

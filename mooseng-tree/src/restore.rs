@@ -1,4 +1,7 @@
 //! Returns a file or a tree to the state of a snapshot. It replaces and removes only what a second, fresh snapshot keeps.
+//!
+//! Three states take part: `wanted` is the snapshot to restore, `kept` is the fresh snapshot, and `live` is the present
+//! tree. A *stage* is a private directory in which a copy is built before it is renamed into place.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -35,13 +38,16 @@ impl Sides {
         })
     }
 
-    /// Removes what is in the way, everywhere first, so that quotas have room.
+    /// Removes the objects that `wanted` lacks, and those where only one side has a directory. This runs on the whole
+    /// tree before anything is copied, so that quotas have room.
     fn remove_added(&self, changes: &Changes, observer: &dyn Observer) -> Result<()> {
         for (name, wanted, kept) in changes.between(&self.wanted, &self.kept)? {
-            match (wanted.map(|stat| stat.is_dir()), kept) {
+            let wanted_is_dir = wanted.map(|stat| stat.is_dir());
+            match (wanted_is_dir, kept) {
                 (Some(true), Some(kept)) if kept.is_dir() => {
                     self.enter(&name)?.remove_added(changes, observer)?
                 }
+                // Neither is a directory, so `bring_back` replaces the one with the other.
                 (Some(false), Some(kept)) if !kept.is_dir() => {}
                 (_, Some(kept)) => remove(&self.kept, &self.live, &name, &kept, observer)?,
                 (_, None) => {}
@@ -56,6 +62,7 @@ impl Sides {
         for (name, wanted, kept) in changes.between(&self.wanted, &self.kept)? {
             copier.check_interrupt()?;
             let Some(wanted) = wanted else { continue };
+            // If only one of the two is a directory, `remove_added` has already removed the present object.
             let replaced = kept.filter(|kept| kept.is_dir() == wanted.is_dir());
             if replaced.is_some() && wanted.is_dir() {
                 self.enter(&name)?.bring_back(changes, copier)?;
@@ -67,6 +74,7 @@ impl Sides {
             };
             stage = Some(put(copier, (&self.wanted, &name), beside, replaced.as_ref())?);
         }
+        // Removing the stage changes the directory's times, so it comes first.
         drop(stage);
         self.restore_attributes()
     }
@@ -111,20 +119,21 @@ fn put<'a>(
 ) -> Result<Stage<'a>> {
     let live = stage.parent;
     let observer = stage.observer;
+    // If there is no file to replace, or it has gone, the copy must not overwrite anything.
     let (Some(kept), Some(present)) = (replaced, live.stat_if_present(name)?) else {
         copier.place((from, name), &stage, name, RenameFlags::NOREPLACE)?;
         return Ok(stage);
     };
     require_kept(&present, kept, (live, name))?;
     let Err(error) = copier.place((from, name), &stage, name, RenameFlags::empty()) else { return Ok(stage) };
-    // The incomplete copy counts against the quotas.
+    // The incomplete copy counts against the quotas, so it is removed before they are examined.
     drop(stage);
     let is_full =
         error.downcast_ref::<io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::QuotaExceeded);
     if !is_full || !fits_instead((live, name), &from.stat(name)?)? {
         return Err(error);
     }
-    // The quota has no room for both versions.
+    // The quota has no room for both versions, so the present one goes first. The fresh snapshot keeps it.
     fs::remove_file(live.entry(name))?;
     put(copier, (from, name), Stage::new(live, observer)?, None)
 }
@@ -139,8 +148,9 @@ fn fits_instead((live, name): Entry<'_>, wanted: &Metadata) -> Result<bool> {
         // The stage takes an inode.
         used.inodes < limit.inodes && used.bytes.saturating_sub(present.len()) + wanted.len() <= limit.bytes
     };
-    Ok((present.nlink(), present.uid(), present.gid()) == (1, wanted.uid(), wanted.gid())
-        && reply.quotas.iter().all(fits))
+    // Removing the name frees space only if it is the file's last, and in the same quotas only if the owners match.
+    let has_same_owner = present.uid() == wanted.uid() && present.gid() == wanted.gid();
+    Ok(present.nlink() == 1 && has_same_owner && reply.quotas.iter().all(fits))
 }
 
 /// Removes an entry as far as `kept` has it. Another cell, or an object that was created since, is left alone.
@@ -200,7 +210,8 @@ pub(crate) fn restore(
             }
         }
     };
-    mooseng_client::sync_mount_at(&live.0.entry("."))?;
+    let (parent, _) = live;
+    mooseng_client::sync_mount_at(&parent.entry("."))?;
     Ok(objects)
 }
 
@@ -221,6 +232,7 @@ fn restore_directory(
     let copier = Copier::new(&stage, Style::default(), Fidelity::Exact)?;
     sides.bring_back(&changes, &copier)?;
     let objects = copier.objects.into_inner();
+    // Removing the stage changes the directory's times, so its attributes are restored once more.
     drop(stage);
     sides.restore_attributes()?;
     Ok(objects)
@@ -260,7 +272,8 @@ fn copy(
     Ok(copier.objects.into_inner())
 }
 
-/// An export may squash root, which only the owner of a new object shows.
+/// Whether the caller acts as root in this directory. An export may map root to another user, which only the owner of a
+/// new object shows.
 fn acts_as_root(directory: &Directory, observer: &dyn Observer) -> Result<bool> {
     let stage = Stage::new(directory, observer)?;
     Ok(stage.directory.stat(OsStr::new("."))?.uid() == 0)

@@ -21,6 +21,7 @@ use crate::{renames, restore};
 pub struct Snapshot {
     /// The directory that has the snapshot.
     live: Directory,
+    /// That directory as the snapshot shows it.
     frozen: Directory,
     /// The path from both of them. It is empty for the whole snapshot.
     below: PathBuf,
@@ -91,14 +92,16 @@ impl Snapshot {
                 {
                     Ok(Plan::SameDirectory)
                 }
+                // A copy needs the directory above the path, so this fails if that is gone.
                 (Some(_), _) => self.live_parent().map(|_| Plan::Copy),
             }
         };
         decide().map_err(Error)
     }
 
-    /// Returns the path to this state, and counts the objects that were brought back. It can be repeated. For
-    /// [`Plan::SameDirectory`], use it only where [`crate::Trees::restore`] [needs a mount](Error::needs_mount).
+    /// Restores the opened path to its state in this snapshot, and returns the number of objects that were brought
+    /// back. It can be repeated. For [`Plan::SameDirectory`], use it only where [`crate::Trees::restore`] [needs a
+    /// mount](Error::needs_mount).
     ///
     /// `safety` names a snapshot that the caller has just taken of the directory that has this one; only what that keeps
     /// is replaced or removed. If renamed directories have been moved back, `take_another` must take one more snapshot
@@ -112,9 +115,12 @@ impl Snapshot {
         let wanted = Object::find(&self.frozen, &self.below).map_err(Error)?;
         let mut kept = self.kept_by(safety).map_err(Error)?;
         let (parent, name) = self.live_parent().map_err(Error)?;
-        if let (Some(wanted), Some(before)) = (&wanted, &kept)
-            && renames::undo(wanted, before, (&parent, name), observer).map_err(Error)?
-        {
+        let has_moved_directories = match (&wanted, &kept) {
+            (Some(wanted), Some(kept)) => renames::undo(wanted, kept, (&parent, name), observer).map_err(Error)?,
+            _ => false,
+        };
+        if has_moved_directories {
+            // The safety snapshot no longer matches the live tree.
             kept = self.kept_by(&take_another()?).map_err(Error)?;
         }
         Ok(restore::restore(wanted.as_ref(), kept.as_ref(), (&parent, name), observer).map_err(Error)?)
@@ -145,6 +151,7 @@ fn covering(path: &Path, name: &str) -> Result<Snapshot> {
     FileName::parse(name.as_bytes())?;
     let mut first_place = None;
     for above in path.ancestors() {
+        // A symbolic link at the end of the path is the object itself, and is not followed.
         let found = if above == path { above.symlink_metadata() } else { above.metadata() };
         let stat = match found {
             Ok(stat) if stat.is_dir() => stat,
@@ -152,7 +159,8 @@ fn covering(path: &Path, name: &str) -> Result<Snapshot> {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
             Err(error) => return Err(error).with_context(|| escape::path(above)),
         };
-        // Another cell or file system is empty in a snapshot above it, so a restore would remove its files.
+        // Another cell or file system is empty in a snapshot above it, so a restore would remove its files. The search
+        // therefore ends where it leaves the device and the cell of the lowest directory.
         let place = (stat.dev(), InodeId::from_raw(stat.ino()).cell());
         if *first_place.get_or_insert(place) != place {
             break;

@@ -18,7 +18,8 @@ use crate::directory::Directory;
 const BATCH: usize = 512;
 /// The buffer for one `getdents(2)`, as large as that of glibc.
 const LISTING_BYTES: usize = 32 << 10;
-/// A waiting thread takes on other directories, so its stack outgrows the depth of the tree.
+/// The stack of a pool's thread. While a thread waits for others, it takes on further directories on the same stack, so
+/// that grows beyond the depth of the tree.
 const STACK_BYTES: usize = 256 << 20;
 /// A single thread waits for no other, so its stack follows the depth of the tree.
 const SINGLE_STACK_BYTES: usize = 32 << 20;

@@ -38,7 +38,8 @@ enum Block {
     Data,
 }
 
-/// Compares a piece with what the copy has there, which is zeros if `present` is empty.
+/// Compares a piece of the source, `wanted`, with what the copy has there, which is zeros if `present` is empty.
+/// Returns each run of differing blocks with its offset in the piece.
 fn runs<'a>(wanted: &'a [u8], present: &[u8]) -> Vec<(usize, Difference<'a>)> {
     let mut present = present.chunks(BLOCK);
     let classify = |block: &[u8]| {
@@ -84,9 +85,11 @@ fn read(file: &impl FileExt, range: &Range<u64>, buffer: &mut Vec<u8>) -> io::Re
     Ok(())
 }
 
-/// Returns where the source may next have data. MooseFS shows its holes only as missing chunks.
+/// Returns the first offset from `at` on where the source may have data; `None` if only holes follow. MooseFS shows its
+/// holes only as missing chunks.
 fn next_data(item: &Item<'_>, source: &fs::File, at: u64) -> Option<u64> {
     match &item.moosefs.chunks {
+        // A file of one piece is read without a search for holes.
         _ if item.stat.len() <= PIECE => Some(at),
         Some(chunks) => chunks
             .get(chunks.partition_point(|chunk| chunk.offset + CHUNK_SIZE <= at))
@@ -100,6 +103,7 @@ pub(super) fn allocated(source: &fs::File, size: u64) -> u64 {
     let mut at = 0;
     let mut sum = 0;
     while let Some(data) = seek_data(source, at).filter(|offset| *offset < size) {
+        // The data ends at the next hole, rounded up to a block. `data + 1` ensures that the loop advances.
         at = rustix::fs::seek(source, SeekFrom::Hole(data))
             .unwrap_or(size)
             .max(data + 1)
@@ -126,9 +130,11 @@ struct Comparison<'a, F> {
     copy: &'a File,
     /// The copy's length at the start.
     copied: u64,
+    /// The sorted ranges that are known to be equal, and are not read.
     equal: &'a [Range<u64>],
+    /// Receives each difference with its offset.
     found: F,
-    /// Where the part begins that no thread has taken.
+    /// Where the part begins that no thread has taken; `u64::MAX` once nothing is left or a thread has failed.
     untaken: Mutex<u64>,
 }
 
@@ -169,9 +175,10 @@ impl<F: Fn(u64, Difference<'_>) -> Result<()>> Comparison<'_, F> {
         let mut present = Vec::new();
         while let Some(first) = self.take_chunk(source)? {
             between();
-            let end = first.0.end.next_multiple_of(CHUNK_SIZE);
+            let (first_piece, _) = &first;
+            let chunk_end = first_piece.end.next_multiple_of(CHUNK_SIZE);
             let mut next = Some(first);
-            while let Some((piece, is_in_copy)) = next.filter(|(piece, _)| piece.start < end) {
+            while let Some((piece, is_in_copy)) = next.filter(|(piece, _)| piece.start < chunk_end) {
                 self.job.admit(piece.end - piece.start)?;
                 read(source, &piece, &mut wanted)?;
                 match is_in_copy {
@@ -182,7 +189,7 @@ impl<F: Fn(u64, Difference<'_>) -> Result<()>> Comparison<'_, F> {
                 for (start, run) in runs(&wanted, &present) {
                     (self.found)(piece.start + start as u64, run)?;
                 }
-                next = if piece.end < end { self.next_piece(source, piece.end)? } else { None };
+                next = if piece.end < chunk_end { self.next_piece(source, piece.end)? } else { None };
             }
         }
         Ok(())
@@ -205,7 +212,8 @@ pub(super) fn compare(
     let copied = copy.metadata()?.len();
     let comparison = Comparison { job, item, copy, copied, equal, found, untaken: Mutex::new(0) };
     let assist = || {
-        // The source reads ahead for each descriptor. If its name has gone meanwhile, the first thread does the work.
+        // Each assisting thread opens the source again, because read-ahead works per descriptor. If its name has gone
+        // meanwhile, the first thread does the work.
         let done = match item.open() {
             Ok(source) => comparison.work(&source, || {}),
             Err(_) => Ok(()),
@@ -215,6 +223,8 @@ pub(super) fn compare(
     };
     thread::scope(|scope| {
         let mut threads = Vec::new();
+        // Before each of its chunks, this thread starts assistants for the remaining ones, as far as the job has spare
+        // threads.
         let done = comparison.work(source, || {
             let chunks_left = item.stat.len().saturating_sub(*comparison.untaken.lock()).div_ceil(CHUNK_SIZE);
             while (threads.len() as u64) < chunks_left.min(THREADS_MAX - 1) && job.spare_threads.take() {

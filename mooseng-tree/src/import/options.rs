@@ -25,7 +25,7 @@ pub struct Options {
     pub verify: bool,
     /// The limit on reading the source.
     pub bytes_per_second: Option<u64>,
-    /// The objects to copy at once. Large files share as many further threads, less one.
+    /// The objects to copy at once. Large files share a further `jobs - 1` threads among them.
     pub jobs: u16,
     /// Whether to ignore the goals, classes, trash times, quotas and shared data of MooseFS.
     pub posix_only: bool,

@@ -94,7 +94,7 @@ pub struct Progress {
 pub(super) struct Report<'a> {
     observer: &'a dyn Observer,
     totals: Mutex<Totals>,
-    /// Its name, and the objects that it expects.
+    /// The name of the present phase, and the number of objects that it expects.
     phase: Mutex<(&'static str, Option<u64>)>,
 }
 

@@ -84,6 +84,7 @@ impl Class {
         let mut ranges = Vec::new();
         loop {
             let (range, after) = match rest {
+                // A `]` at the start of a class is an ordinary member.
                 [']', after @ ..] if !ranges.is_empty() => return Ok((Self { ranges, is_negated }, after)),
                 ['[', ':', ..] => bail!("write a range such as [0-9] instead of a named class"),
                 [first, '-', last, after @ ..] if *last != ']' => (*first..=*last, after),
@@ -110,6 +111,8 @@ struct Alphabet {
 
 impl Alphabet {
     fn of(pattern: &[char]) -> Self {
+        // The first range begins at the lowest character of a path. Each character of the pattern begins a range, and
+        // its successor begins the next.
         let mut symbols = vec!['\u{1}'];
         for &character in pattern.iter().chain(&['/']) {
             symbols.extend((character..=char::MAX).take(2));
@@ -126,7 +129,7 @@ impl Alphabet {
 
     /// Returns a glob for one character of a name whose symbol `is_allowed`.
     fn one_of(&self, is_allowed: impl Fn(char) -> bool) -> String {
-        // No path has a NUL. Without it, an empty list would match the empty text.
+        // The list begins with a NUL, which no path has. Without it, an empty list would match the empty text.
         let mut glob = String::from("{\0");
         for &symbol in &self.symbols {
             if symbol != '/' && is_allowed(symbol) {
