@@ -42,6 +42,8 @@ impl BlockChanges {
         }
         let mut kept: ByteRanges = data.iter().cloned().map(blocks_touching).collect();
         for range in self.punched.iter() {
+            // The range shrinks to whole blocks. The chunk's last block counts as whole if it is punched up to
+            // `length`.
             let start = range.start.next_multiple_of(BLOCK);
             let end = if range.end >= length { all.end } else { range.end - range.end % BLOCK };
             if start < end {

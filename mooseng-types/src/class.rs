@@ -116,7 +116,8 @@ pub struct StorageClass {
     pub archive_length_min_bytes: u64,
     /// How long a deleted object can be restored; 0 deletes it immediately.
     pub trash_retention_s: u32,
-    /// Content of deleted files that are kept for less keeps its goal.
+    /// The `trash` goal applies only if deleted files are kept for at least this long. Otherwise their content keeps
+    /// its goal.
     pub trash_retention_min_s: u32,
     /// The label strictness for goals that do not specify one.
     pub strictness: Strictness,

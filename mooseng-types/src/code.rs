@@ -51,6 +51,7 @@ impl Code {
     pub fn shard_length(self, index: u8, length: u64) -> u64 {
         let rows = length / self.row_bytes();
         let rest = length % self.row_bytes();
+        // The bytes of the last, partial row that lie in earlier shards. A parity shard is as long as the first.
         let before = if index > self.data { 0 } else { u64::from(index.saturating_sub(1)) * BLOCK_SIZE };
         rows * BLOCK_SIZE + rest.saturating_sub(before).min(BLOCK_SIZE)
     }

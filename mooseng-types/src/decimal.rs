@@ -13,7 +13,8 @@ pub(crate) struct Decimal {
 }
 
 impl Decimal {
-    /// Splits a number and the letters that follow it from the start of `text`. Returns both and the remaining text.
+    /// Splits a number and the letters that follow it from the start of `text`. Returns the number, those letters as
+    /// its unit, and the remaining text.
     pub(crate) fn with_unit(text: &str) -> Option<(Self, &str, &str)> {
         let (number, rest) = split_while(text.trim_start(), |c| c.is_ascii_digit() || c == '.' || c == '_');
         let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);

@@ -126,25 +126,27 @@ const TABLE: &[(FsError, u32, i32)] = &[
 
 impl FsError {
     fn row(self) -> (FsError, u32, i32) {
-        TABLE.iter().copied().find(|row| row.0 == self).unwrap_or((FsError::Io, 21, 5))
+        TABLE.iter().copied().find(|(error, ..)| *error == self).unwrap_or((FsError::Io, 21, 5))
     }
 
     /// The `errno` that a program sees (Linux numbers).
     #[must_use]
     pub fn errno(self) -> i32 {
-        self.row().2
+        let (_, _, errno) = self.row();
+        errno
     }
 
     /// Returns the code used on the wire and in stored replies.
     #[must_use]
     pub fn code(self) -> u32 {
-        self.row().1
+        let (_, code, _) = self.row();
+        code
     }
 
     /// Returns the error with this code; a code from a later release maps to [`FsError::Io`].
     #[must_use]
     pub fn from_code(code: u32) -> Self {
-        TABLE.iter().find(|row| row.1 == code).map_or(FsError::Io, |row| row.0)
+        TABLE.iter().find(|(_, known, _)| *known == code).map_or(FsError::Io, |(error, ..)| *error)
     }
 }
 

@@ -74,14 +74,14 @@ impl ChunkCause {
     /// The number on the wire.
     #[must_use]
     pub fn code(self) -> i32 {
-        TABLE.iter().find(|row| row.0 == self).map_or(0, |row| row.1)
+        TABLE.iter().find(|(cause, _)| *cause == self).map_or(0, |(_, code)| *code)
     }
 
     /// Returns the cause with this code. A code from a later release maps to [`ChunkCause::Busy`], so the caller
     /// retries.
     #[must_use]
     pub fn from_code(code: i32) -> Self {
-        TABLE.iter().find(|row| row.1 == code).map_or(Self::Busy, |row| row.0)
+        TABLE.iter().find(|(_, known)| *known == code).map_or(Self::Busy, |(cause, _)| *cause)
     }
 }
 

@@ -151,6 +151,7 @@ impl Value {
     #[must_use]
     pub fn histogram(below_us: &[u64], total: Duration) -> Self {
         let count = |from: usize, to: usize| below_us.iter().take(to).skip(from).sum();
+        // The first exported bucket also counts all that are below it, and the last all that are above it.
         let bucket = |i: usize| match i {
             _ if i == BUCKETS - 1 => (f64::INFINITY, count(i, usize::MAX)),
             _ => (f64::from(1 << i) / 1e6, count(if i == FIRST_BUCKET { 0 } else { i }, i + 1)),

@@ -4,8 +4,8 @@ use std::fmt;
 
 use crate::InodeId;
 
-/// The `rdev` of an unnamed file that no quota refuses, because it takes over the content of files that are about to be
-/// deleted. It ends with the file's first name.
+/// The `rdev` that marks an unnamed file as prepaid: no quota refuses it, because it takes over the content of files
+/// that are about to be deleted. The file loses the mark when it gets its first name.
 pub const PREPAID: u32 = 1;
 
 /// A tree or an owner, within one cell.
@@ -118,6 +118,7 @@ impl Amount {
     /// Whether neither resource exceeds that of `room`.
     #[must_use]
     pub fn fits(self, room: Self) -> bool {
+        // The subtraction saturates, so only an excess remains.
         self - room == Self::ZERO
     }
 }

@@ -22,11 +22,11 @@ pub struct ParseSizeError;
 pub fn parse(text: &str) -> Result<u64, ParseSizeError> {
     let Some((number, unit, "")) = Decimal::with_unit(text) else { return Err(ParseSizeError) };
     let unit = match unit.to_ascii_lowercase().as_bytes() {
-        // `1.000` may be a thousand.
+        // A number of bytes has no fraction, and `1.000` may be meant as a thousand, so a dot is refused.
         b"" | b"b" | b"byte" | b"bytes" if text.contains('.') => return Err(ParseSizeError),
         b"" | b"b" | b"byte" | b"bytes" => 1,
         [prefix, rest @ ..] => {
-            let power = (1..).zip(b"kmgtp").find(|(_, letter)| *letter == prefix).ok_or(ParseSizeError)?.0;
+            let (power, _) = (1..).zip(b"kmgtp").find(|(_, letter)| *letter == prefix).ok_or(ParseSizeError)?;
             match rest {
                 b"" | b"i" | b"ib" => 1024_u64.pow(power),
                 b"b" => 1000_u64.pow(power),

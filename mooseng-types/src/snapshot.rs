@@ -9,9 +9,9 @@ use crate::{Attributes, InodeFlags, InodeId};
 
 /// The unlisted directory that holds a directory's snapshots. A real entry of this name hides it.
 pub const DIRECTORY: &str = ".snapshots";
-/// The objects of snapshots have the inode counts from here on.
+/// The objects of snapshots have inode numbers whose count, the number within the cell, is at least this.
 pub const FIRST_COUNT: u64 = 7 << 45;
-/// An object in a snapshot has these low bits of its original's number.
+/// The inode number of an object in a snapshot has this many low bits in common with that of its original.
 pub const PAGE_BITS: u32 = 24;
 /// The longest range that one request shares between two files.
 pub const SHARED_BYTES_MAX: u64 = 256 * crate::CHUNK_SIZE;

@@ -175,7 +175,7 @@ pub const S3_OPEN_SECRETS: Setting<bool> = Setting {
     meaning: "whether every client that is not confined to an export may read the S3 secrets, instead of only gateways",
     field: Field::Switch(|is_on| is_on),
 };
-/// Its default.
+/// The default of `S3_OPEN_SECRETS`.
 pub const S3_OPEN_SECRETS_DEFAULT: bool = true;
 
 /// The stored name and the display name of each setting that has two names.
@@ -256,7 +256,7 @@ impl<T> Setting<T> {
     pub fn apply<'a>(settings: &[Self], mut values: T, set: impl Iterator<Item = (&'a str, &'a str)>) -> T {
         for (name, value) in set {
             if let Ok(setting) = Self::among(settings, name) {
-                // This release may not understand a value set by a later one.
+                // This release may not understand a value set by a later one, and then ignores it.
                 drop(setting.set(&mut values, value));
             }
         }

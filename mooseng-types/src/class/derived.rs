@@ -1,4 +1,5 @@
-//! Classes that their names define: `3` keeps three copies, and `gold.trash-24h` is `gold` with another retention.
+//! Derived classes, whose names are their definitions: `3` keeps three copies, and `gold.trash-24h` is its *base*
+//! `gold` with another trash retention.
 
 use super::{ClassName, StorageClass};
 use crate::goal::Goal;
@@ -22,6 +23,7 @@ pub fn name(base: &str, retention_s: u32) -> String {
 pub fn split(text: &str) -> (&str, Option<u32>) {
     let parts = text.split_once(INFIX).and_then(|(base, time)| {
         let retention_s = crate::time::parse(time).ok()?.as_secs().try_into().ok()?;
+        // Only the spelling that `name` produces counts, so that each class has one name.
         (name(base, retention_s) == text).then_some((base, Some(retention_s)))
     });
     parts.unwrap_or((text, None))
@@ -36,7 +38,8 @@ pub fn copies(name: &str) -> Option<u8> {
     }
 }
 
-/// Returns the class that a name defines. That is its base if the retention is the same.
+/// Returns the class that a name defines. That is its base if the retention is the same. `find` looks up an existing
+/// class; a base that does not exist must be a number of copies.
 pub fn define(text: &str, find: impl FnOnce(&ClassName) -> Option<StorageClass>) -> Option<StorageClass> {
     let (base, retention_s) = split(text);
     let base_name = ClassName::parse(base).ok()?;

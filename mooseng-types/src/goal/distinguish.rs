@@ -41,7 +41,8 @@ impl fmt::Display for Distinguish {
     }
 }
 
-/// Capital letters sort before words. Three and more in sequence become a range.
+/// Writes labels as in `A-CF+fast+ssd`: first those that are one capital letter, and then the words, joined by `+`.
+/// Three or more letters in sequence become a range.
 fn list(f: &mut fmt::Formatter<'_>, labels: &BTreeSet<Label>) -> fmt::Result {
     let letters: Vec<u8> = labels.iter().filter_map(Label::letter).collect();
     for run in letters.chunk_by(|one, next| *next == one + 1) {

@@ -5,7 +5,8 @@ use crate::TimeNs;
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 
-/// How many snapshots are kept: the latest ones, and the last of each recent hour, day, week and month that has any.
+/// How many snapshots are kept, by five rules in this order: the latest ones, and the last of each recent hour, day,
+/// week and month that has any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Retention(pub [u32; 5]);
 
@@ -57,18 +58,22 @@ pub fn dated_name(prefix: &str, time: TimeNs) -> String {
 }
 
 impl Retention {
-    /// Returns the snapshots to remove, given their numbers and times, the newest first. That one always stays.
+    /// Returns the numbers of the snapshots to remove, given all numbers and times, the newest first. The newest always
+    /// stays.
     pub fn surplus(self, snapshots: impl Iterator<Item = (u64, TimeNs)>) -> Vec<u64> {
+        // Each rule has the number of snapshots that it may still keep, and the period of the last one that it kept.
         let mut rules = self.0.map(|left| (left, None));
         let mut surplus = Vec::new();
         for (position, (number, time)) in snapshots.enumerate() {
             let at = seconds(time);
             let (year, month, _) = date(seconds(time));
-            // 1970 began on a Thursday, and weeks begin on Mondays.
+            // The snapshot's period under each rule. Under the first, every snapshot is a period of its own. Three days
+            // are added for the week, because 1970 began on a Thursday, and weeks begin on Mondays.
             let periods = [number, at / HOUR, at / DAY, (at / DAY + 3) / 7, year * 12 + month];
             let mut is_kept = position == 0;
             for ((left, last), period) in rules.iter_mut().zip(periods) {
-                if *left > 0 && last.replace(period) != Some(period) {
+                if *left > 0 && *last != Some(period) {
+                    *last = Some(period);
                     *left -= 1;
                     is_kept = true;
                 }
@@ -92,7 +97,9 @@ impl Schedule {
     /// Whether a snapshot is more than five minutes late.
     #[must_use]
     pub fn is_overdue(&self, now: TimeNs) -> bool {
-        now.seconds_since(self.since) > u64::from(if self.has_run { self.every_s } else { 0 }) + 300
+        // The first snapshot is due as soon as the schedule is set.
+        let due_after_s = if self.has_run { self.every_s } else { 0 };
+        now.seconds_since(self.since) > u64::from(due_after_s) + 5 * 60
     }
 }
 
