@@ -37,8 +37,8 @@ pub(super) fn delegation_conflicts(
     now: Now,
 ) -> Waits {
     let mut waits = Waits::default();
-    // A request of an ended session is refused. Its client may hold the file's delegation under its next session
-    // until it gets this reply.
+    // A request of an ended or lapsed session is refused, so it need not wait. It must not wait either: its own client
+    // may hold the file's delegation under its next session until it gets this reply.
     if state.format_version() < FormatVersion::DELEGATIONS
         || by.is_some_and(|by| {
             state.session_table().session_has_ended(by)
@@ -47,8 +47,9 @@ pub(super) fn delegation_conflicts(
     {
         return waits;
     }
-    // A delegated operation was permitted by an earlier leader. Clients send such operations before they resume, so
-    // they would wait for each other.
+    // A new leader does not know which leases it has inherited from an earlier one, so commands wait for the sessions
+    // to resume. A delegated operation is exempt: the earlier leader has permitted it, and clients send such operations
+    // before they resume, so they would wait for each other.
     let awaits_inherited = leases.awaits_inherited(now.mono) && !command.is_delegated();
     let mut check_object = |inode| {
         let may_be_inherited = awaits_inherited
@@ -63,7 +64,7 @@ pub(super) fn delegation_conflicts(
     };
     command.each_object(&mut check_object);
     command.each_name(&mut |directory, name| {
-        // The content of a file is irrelevant at this point.
+        // Removing or moving a name does not depend on a file's content, so only a directory at that name is checked.
         if let Ok(attr) = state.namespace().attributes_at(directory, name)
             && attr.kind == FileKind::Directory
         {

@@ -34,7 +34,9 @@ impl LockHandler<'_> {
         }
     }
 
-    /// Asks a holder to confirm the lock that refuses `wanted`. Returns the request's ticket if it must wait for that.
+    /// Asks a holder to confirm that it still needs the lock that conflicts with `wanted`. Returns the request's ticket
+    /// if the request must wait for the answer, and `None` if it can be decided now. `ticket` is the one from an
+    /// earlier reply to this request, or 0 if it has none yet.
     pub(super) fn probe_holder(
         &mut self,
         state: &MetaState,
@@ -47,7 +49,7 @@ impl LockHandler<'_> {
         if state.format_version() < FormatVersion::RESILIENCE {
             return None;
         }
-        // One lock that stands is enough, however many readers there are.
+        // One confirmed lock is enough to refuse the request, so only one holder is asked, however many share the file.
         let mut holders = state
             .session_table()
             .locks()
@@ -74,7 +76,7 @@ impl LockHandler<'_> {
         }
     }
 
-    /// Sends the notices that are due for these files. With `may_propose`, returns the revocations that are.
+    /// Sends the notices that are due for these files. With `may_propose`, also returns the revocations that are due.
     fn poll_locks(
         &mut self,
         state: &MetaState,
@@ -95,7 +97,8 @@ impl LockHandler<'_> {
                         continue;
                     }
                 };
-                // Waiters poll and recalls are repeated, so the rest is only delayed.
+                // A file that does not fit into the notice is only delayed, because waiters poll and recalls are
+                // repeated.
                 if list.len() < LOCK_FILES_MAX && list.last() != Some(&inode.raw()) {
                     list.push(inode.raw());
                 }
@@ -133,6 +136,7 @@ impl LockHandler<'_> {
             LockCommand::Return { ref files, .. } => {
                 self.poll_locks(group.state(), files.iter().map(|(inode, _)| *inode), false, now);
             }
+            // The reply is `Changed(1)` if the command has revoked locks, and `Changed(0)` if it had no effect.
             LockCommand::Revoke { inode, session, force } if *response == Reply::Changed(1) => {
                 tracing::warn!(%session, %inode, "revoked locks; their holder's unpublished changes are discarded");
                 self.arbiter.counts.revocations += 1;
@@ -150,7 +154,7 @@ impl LockHandler<'_> {
 /// Records in the event log that a lapsed session has lost locks.
 fn record_revocation(group: &mut Group, inode: InodeId, session: SessionId) {
     let state = group.state();
-    // Further files of the same absence would flood the event log.
+    // Only the session's first revoked file is recorded. An event for each further one would flood the event log.
     if state.session_table().locks().revoked(session).nth(1).is_some() {
         return;
     }
@@ -174,7 +178,8 @@ pub(super) fn are_supported(state: &MetaState) -> bool {
     state.format_version() >= FormatVersion::POSIX
 }
 
-/// Extends a create or a batch to delegate the locks of the new files for which the client asks that.
+/// Wraps a create or a batch so that it also delegates the locks of each new file for which the client has asked for
+/// them.
 pub(super) fn with_delegations(
     state: &MetaState,
     session: SessionId,

@@ -8,13 +8,15 @@ use crate::multiregion::importer::Search;
 use crate::repair::Ledger;
 use crate::write_lease::NO_SESSION;
 
-/// Returns the missing chunk at a position.
+/// Returns a missing chunk at a position: the file's chunk there, or one underneath it if that is a patch.
 pub(super) fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
     let (top, _) = state.imports().placed_chunk(at)?;
     state.shared_chunks().stack_ids(top).into_iter().find(|chunk| ledger.is_missing(*chunk))
 }
 
-/// Blocks a new lease on a chunk that may be fetched again. It would change the tag by which the chunk is found.
+/// Returns a conflict if `command` asks for a write lease on a missing chunk that another cell may still supply. That
+/// cell finds the bytes by their content tag, which a new lease would change. No session causes the conflict, so its
+/// holder is `NO_SESSION`.
 pub(super) fn blocking_loss(
     search: Option<&Search>,
     ledger: &Ledger,
@@ -28,7 +30,9 @@ pub(super) fn blocking_loss(
     else {
         return None;
     };
-    missing_at(state, ledger, (inode, index))?;
-    state.imports().extent_to_refetch((inode, index))?;
-    search.may_supply((inode, index)).then_some(LeaseConflict { inode, index, holder: NO_SESSION })
+    let position = (inode, index);
+    let may_be_refetched = missing_at(state, ledger, position).is_some()
+        && state.imports().extent_to_refetch(position).is_some()
+        && search.may_supply(position);
+    may_be_refetched.then_some(LeaseConflict { inode, index, holder: NO_SESSION })
 }

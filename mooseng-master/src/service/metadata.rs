@@ -53,6 +53,7 @@ mooseng_protocol::with_requests!(routes);
 const fn is_operation<R: Rpc>() -> bool {
     match R::KIND {
         pb::OpenSessionRequest::KIND | pb::GetExportRequest::KIND | pb::FollowerReadRequest::KIND => false,
+        // The kinds from 0x100 to 0x1ff are the metadata requests. Those that only masters send do not count.
         kind => kind >> 8 == 1 && !matches!(R::SENDERS, [Role::Master]),
     }
 }
@@ -61,12 +62,14 @@ const fn is_operation<R: Rpc>() -> bool {
 fn operation<R: Operation>(call: &mut Call<'_>, body: Bytes) -> Result<Action, CallError> {
     let request: R = decode(body)?;
     record_session(request.session());
+    // A request that names no session (0) belongs to the cell to which its connection is bound.
     let cell = match request.session() {
         0 => call.out.cell_of(call.conn),
         raw => session(raw).cell(),
     };
     if R::SINCE > FormatVersion::FIRST && !call.supports(cell, R::SINCE) {
-        // The refusal is final, so it must not rest on a state that lags.
+        // The refusal is final, so it must not rest on a state that lags. `state_in` fails unless this master may serve
+        // reads of the cell.
         let state = call.state_in(cell)?;
         if let Some(feature) = R::FEATURE {
             require_version(state, R::SINCE, feature)?;

@@ -116,7 +116,8 @@ pub(crate) fn reply_frame(to: Header, result: Result<&[u8], &CallError>) -> Vec<
     indexed_reply_frame(to, result, None)
 }
 
-/// Like [`reply_frame`], and appends `index` to the body. Its fields are unknown to every reply, so decoders skip them.
+/// Like [`reply_frame`], and appends `index` to the body. No reply has a field with the numbers that `index` uses, so
+/// the reply's decoder skips them.
 fn indexed_reply_frame(
     to: Header,
     result: Result<&[u8], &CallError>,

@@ -25,7 +25,9 @@ pub(crate) struct Overview<'a> {
 }
 
 impl Overview<'_> {
-    /// Returns the dependencies of a cell that this master leads; `None` for the root cell.
+    /// Returns what the root cell must know about a cell that this master leads before it changes the cluster: the
+    /// servers that are drained, the classes in use, and the format versions of the cell's clients. Returns `None` for
+    /// the root cell.
     pub(super) fn dependencies(&self, group: &Group) -> Option<Dependencies> {
         if group.cell() == CellId::ROOT {
             return None;
@@ -57,10 +59,10 @@ impl Overview<'_> {
         let mut survey = self.cluster.versions.survey(groups.root(), &self.cluster.registry, sessions, now);
         for &cell in groups.root().state().cell_map().cells.keys() {
             match groups.reports().fresh(cell, now).and_then(|report| report.dependencies.as_ref()) {
-                Some(cell) => {
-                    survey.highest = survey.highest.min(cell.highest);
-                    survey.missing.extend_from_slice(&cell.missing);
-                    survey.behind.extend_from_slice(&cell.behind);
+                Some(reported) => {
+                    survey.highest = survey.highest.min(reported.highest);
+                    survey.missing.extend_from_slice(&reported.missing);
+                    survey.behind.extend_from_slice(&reported.behind);
                 }
                 None => survey.missing.push(format!("the leader of cell {}", cell.raw())),
             }

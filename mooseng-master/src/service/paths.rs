@@ -1,5 +1,5 @@
-//! Keeps the master's table of reported addresses and broken paths. Clients and chunkservers call every master, and the masters
-//! send each other cell messages.
+//! Keeps the master's table of the addresses and the broken network paths that nodes report. Clients and chunkservers
+//! send their reports to every master, and the masters send theirs to each other as cell messages.
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ impl Service {
     }
 }
 
-/// Returns a node's report if it cannot reach the leader, whose report table is the one that `health` reads.
+/// Returns a node's report for relaying if the node reports a problem with its path to the leader. `mooseng health`
+/// reads only the leader's table, which the report might otherwise never reach.
 fn report_for_leader(root: &Group, from: &Reporter, request: &ExchangePathsRequest) -> Option<PathReport> {
     let leader = root.leader_address()?;
     if request.problems.iter().all(|problem| problem.server != leader) {

@@ -53,6 +53,7 @@ pub(crate) struct PendingProposals {
     /// Each waiter, with the entries that its proposal has in `changing`.
     waiting: BTreeMap<Ticket, (Proposer, Vec<Change>)>,
     changing: BTreeSet<Change>,
+    /// The number of the last ticket.
     last: u64,
 }
 
@@ -88,6 +89,7 @@ impl PendingProposals {
     pub(super) fn is_changed_by_other(&self, inode: InodeId, session: SessionId) -> bool {
         let last = (inode, Some(SessionId::from_raw(u64::MAX)), Ticket(u64::MAX));
         let mut changes = self.changing.range((inode, None, Ticket(0))..=last);
+        // The object's changes are sorted by session, so all are this session's if the first and the last are.
         [changes.next(), changes.next_back()].into_iter().flatten().any(|(_, by, _)| *by != Some(session))
     }
 
@@ -110,8 +112,12 @@ impl PendingProposals {
 
     /// Removes the waiter with this ticket if it waits on `conn`. Returns whether it did.
     pub(super) fn remove_if_from(&mut self, ticket: Ticket, conn: ConnId) -> bool {
-        matches!(self.waiting.get(&ticket), Some((Proposer::Client { conn: at, .. }, _)) if *at == conn)
-            && self.leave(ticket).is_some()
+        let is_from_conn =
+            matches!(self.waiting.get(&ticket), Some((Proposer::Client { conn: at, .. }, _)) if *at == conn);
+        if is_from_conn {
+            self.leave(ticket);
+        }
+        is_from_conn
     }
 
     /// Replies to a client's request with an error. (Workers wait only for the group.)
@@ -157,7 +163,8 @@ impl Validate for PendingProposals {
     }
 }
 
-/// The purpose of a proposal.
+/// The purpose of a proposal for the replication rounds between cells. A source is a cell from which this one pulls
+/// rounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// It releases or merges snapshots.

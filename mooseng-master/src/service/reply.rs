@@ -186,7 +186,8 @@ impl Replier<'_> {
         let group = self.group;
         let now = self.now.mono;
         match (context, response) {
-            // A cut has overtaken the grant, which is no reason to take anybody's lease.
+            // A cut, the snapshot for a replication round, has pinned the chunk since the grant was proposed.
+            // `LeaseHeld` then means that the writer must wait for the chunk's clone, so no lease is recalled.
             (Context::Grant(_, inode, index), Reply::Refused(FsError::LeaseHeld))
                 if group.state().cuts().extent_to_clone((*inode, *index)).is_some() => {}
             (
@@ -207,7 +208,8 @@ impl Replier<'_> {
             (Context::Returning(session), Reply::Attr(attr)) => {
                 self.cell.leases.release(*session, attr.inode, Rights::BUFFER_DATA)
             }
-            // The request may have been refused, or have got the stored reply of another. The session must then still expire.
+            // The close may have been refused, or have got the stored reply of another request. The session then still
+            // exists and must stay registered, so that it expires.
             (Context::ClosedSession(session), _)
                 if !group.state().session_table().session_exists(*session) =>
             {
@@ -241,6 +243,8 @@ impl Replier<'_> {
         let tokens = &self.cluster.tokens;
         let writer_region = self.cluster.location_of(conn).map_or("", |place| place.region);
         let date = self.cell.snapshots.voider.date(super::tokens::unix_seconds(now));
+        // `code` is set only for an erasure-coded chunk whose lease the session still holds. Its writer gets a write
+        // token for each shard and one read token. A writer of full copies gets one write token.
         let (token, servers, part_tokens) = match code {
             // This is a repeated reply for a lease that has ended, and the chunk may be shared by now. It has no write
             // token, so the sender makes a new request.

@@ -155,7 +155,8 @@ impl Service {
         Ok(self.audit.audited(groups, &mut self.cells, envelope, body, action))
     }
 
-    /// Counts a request towards the load of its client. One that is dispatched again counts then.
+    /// Counts a request towards the load of its client. Keep-alives and reports of paths do not count, and a deferred
+    /// request counts only when it is dispatched again.
     fn count_operations(&mut self, envelope: Envelope<'_>, action: Option<&Action>) {
         let Envelope { from, header, cell, now, .. } = envelope;
         let count = match action {
@@ -213,7 +214,8 @@ impl Service {
             return group.enqueue(proposal);
         };
 
-        // In these two cases the wait would not end, and the writer would retry forever.
+        // The command would have to wait. If it waits for a merge that has no space, or for data that is lost, the wait
+        // would not end and the writer would retry forever, so it fails instead.
         if cell.placer(&mut self.cluster, &mut self.out).cannot_merge_patch(state, lease, now) {
             return self.pending.fail(&mut self.out, ticket, &FsError::NoSpace.into());
         }
@@ -225,6 +227,7 @@ impl Service {
         cell.parking(&mut self.out).recall_blocking(state, lease, now);
         cell.snapshots.is_copy_due |= state.shared_chunks().needs_copy((lease.inode, lease.index));
         let is_parked = cell.parked.park(proposal, lease, now, deadline);
+        // Too many requests are parked. `LeaseHeld` makes the client try again later.
         if !is_parked {
             self.pending.fail(&mut self.out, ticket, &CallError::Refused(FsError::LeaseHeld));
         }
@@ -232,7 +235,9 @@ impl Service {
 
     /// Handles a join request from an unauthenticated peer.
     pub(crate) fn join(&mut self, group: &mut Group, now: Now, conn: ConnId, header: Header, body: Bytes) {
-        // A history that the chunkservers have yet to prove lost may have spent the token.
+        // These masters may have been restored from a backup, and the lost entries may have spent the join token. So no
+        // machine joins until the cell has begun a timeline, for which the chunkservers' reports show whether entries
+        // were lost.
         let is_early = self.timelines.awaits_timeline(group, now.mono);
         let decided = join::decide(&mut self.cluster, group, now, body)
             .and_then(|decision| if is_early { Err(super::timelines::just_started()) } else { Ok(decision) });
@@ -320,5 +325,6 @@ fn check_tail(
     if request.is_some_and(|request| state.session_table().stored_reply(request.id).is_some()) {
         return Ok(());
     }
+    // A length that only failed disks have is an I/O error. Otherwise `LeaseHeld` makes the client try again later.
     Err(if leases.tails.is_unreadable(inode) { FsError::Io } else { FsError::LeaseHeld })
 }

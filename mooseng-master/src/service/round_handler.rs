@@ -58,6 +58,7 @@ impl RoundHandler<'_> {
             rounds = Rounds::for_term(group.node().term());
         }
         let role = group.state().role();
+        // A change of the peers or of the role may turn a source into a former one, whose round must then be ended.
         rounds.is_retired &= rounds.peers == peers && rounds.role == role;
         rounds.peers = peers;
         rounds.role = role;

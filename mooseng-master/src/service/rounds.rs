@@ -34,7 +34,8 @@ pub(super) use self::inbound::source_statuses;
 pub(super) use self::merging::shared_status;
 pub(super) use self::waiting::{await_round, has_shipped};
 
-/// Rounds pause while a cell has more dirty rows than this, so that they never cause clients' changes to be refused.
+/// Rounds pause while a cell has more bytes of unflushed rows than this, so that they never cause clients' changes to
+/// be refused.
 const UNFLUSHED_MAX: usize = 32 << 20;
 
 /// The replication state of a cell's leader in one term.
@@ -52,7 +53,8 @@ pub(super) struct Rounds {
     pub(super) remote_reads: RemoteReads,
     /// The pending proposals that release or merge snapshots.
     releases: u64,
-    /// Whether a step for a former source is pending.
+    /// Whether a proposal is pending that ends the round of a former source: a cell from which this one no longer
+    /// pulls.
     pub(super) is_retiring: bool,
     /// Whether the log is known to need no step for a former source.
     pub(super) is_retired: bool,

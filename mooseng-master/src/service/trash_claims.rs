@@ -1,4 +1,8 @@
-//! Makes the trash of all cells give way to a writer that would otherwise get `ENOSPC` (docs/design/repair.md).
+//! Purges files from the trash of all cells early, for a writer that would otherwise get `ENOSPC`
+//! (docs/design/repair.md).
+//!
+//! The writer *claims* space on each server that is too full for it. It waits until it has the space, or until every
+//! cell has answered that its trash is *exhausted*: it has nothing left to purge on those servers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,8 +27,9 @@ const PURGE_BYTES_MIN: u64 = 2 * CHUNK_SIZE;
 type Claim = (ServerId, Duration);
 
 impl Placer<'_> {
-    /// Has the trash give way to a writer that would otherwise fail. Returns whether the writer must wait for that. The
-    /// writer has found the `full` servers so, whatever they last reported.
+    /// Claims space from the trash for a writer that would otherwise fail. Returns whether the writer must wait for a
+    /// search or a purge. The servers in `full` have refused the writer, so they count as full whatever they last
+    /// reported.
     pub(super) fn claims_trash(
         &mut self,
         state: &MetaState,
@@ -38,13 +43,15 @@ impl Placer<'_> {
         let since = *self.space_wait(state, at, now).claiming_since.get_or_insert(now);
         let servers = self.space().short_of_space(state, at.0, full, now);
         let claims: Vec<Claim> = servers.into_iter().map(|server| (server, since)).collect();
+        // The writer waits unless this cell's trash, and that of every other cell, is exhausted for all claims.
         let mut must_wait = self.search_trash(state, &claims, now).len() < claims.len();
         for (server, since) in claims {
             must_wait |= self.cluster.trash_claims.claim(state.cell(), server, since);
         }
         let wait = self.space_wait(state, at, now);
         if must_wait {
-            // A large trash takes long to search and to purge, and that must not use up the time for a move.
+            // A large trash takes long to search and to purge. The start of the wait is advanced, so that this does not
+            // use up the time in which the chunk may still be moved to another server.
             wait.since = wait.since.max(now.saturating_sub(SPACE_WAIT_MAX));
         } else {
             // The program may delete a file and try again, so its next attempt gets a new search.
@@ -78,7 +85,8 @@ impl Placer<'_> {
             match server {
                 Some(server) if !search.is_exhausted(id, since) => {
                     wanted.push(id);
-                    total_bytes = total_bytes.saturating_add(server.fill().1);
+                    let (_, size_bytes) = server.fill();
+                    total_bytes = total_bytes.saturating_add(size_bytes);
                 }
                 _ => exhausted.push((id, since)),
             }
@@ -90,7 +98,8 @@ impl Placer<'_> {
     /// Handles the claims of a writer in another cell. Returns those for which this cell has nothing left.
     fn answer_claims(&mut self, state: &MetaState, claims: &[Claim], now: Duration) -> Vec<Claim> {
         if claims.iter().any(|(_, since)| now < *since + SPACE_WAIT_MAX) {
-            // A new leader may not delete yet, and knows a purge of its predecessor only by the deletions that follow.
+            // A new leader may not delete yet, and can recognise a purge by its predecessor only from the deletions
+            // that follow it. In both cases space may still come, so a recent claim is not reported as exhausted.
             let is_new_leader = self.ledger.awaits_timeline;
             if is_new_leader || (!self.ledger.holds_deletions && self.is_freeing(state, claims, now)) {
                 return Vec::new();

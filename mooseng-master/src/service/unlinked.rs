@@ -31,6 +31,7 @@ pub(super) fn charges(
     };
     state
         .namespace()
+        // Without quotas nothing is charged, so no file is examined.
         .orphans(if state.accounts().quota_count() == 0 { 0 } else { EXAMINED_MAX })
         .into_iter()
         .flat_map(of_file)

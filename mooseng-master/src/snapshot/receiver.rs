@@ -18,6 +18,7 @@ pub struct SnapshotReceiver<S> {
     rows: u64,
     bytes: u64,
     hash: RowsHash,
+    /// The last key received; empty before the first row.
     last: Bytes,
     format_seen: bool,
     applied_index: Option<u64>,

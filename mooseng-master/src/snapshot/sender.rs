@@ -60,6 +60,7 @@ pub fn frames(
         outcome.is_ok()
     });
     outcome?;
+    // A revoked view may have ended the scan early, so the snapshot must not get its end frame.
     if view.is_revoked() {
         let source = CallError::Unavailable { message: crate::store::REVOKED.into() };
         return Err(SnapshotError::Call { rows: out.sent.rows, source });
@@ -74,13 +75,13 @@ pub fn frames(
 fn check(view: &dyn StoreView, message: &Message) -> Result<(), Flaw> {
     let said = message.snapshot.as_ref().map(|snapshot| snapshot.index).ok_or(Flaw::NoSnapshot)?;
     let mut found = None;
-    let mut group = false;
+    let mut has_membership = false;
     // The few rows that describe the store have the key prefix `m`.
     let mut outcome: Result<(), Flaw> = Ok(());
     view.scan(&BASE[..1], &mut |key, value| {
         match store_property(key, value) {
             Ok(Some(StoreProperty::AppliedIndex(index))) => found = Some(index),
-            Ok(Some(StoreProperty::Membership(_))) => group = true,
+            Ok(Some(StoreProperty::Membership(_))) => has_membership = true,
             Ok(_) => {}
             Err(error) => outcome = Err(error.into()),
         }
@@ -90,7 +91,7 @@ fn check(view: &dyn StoreView, message: &Message) -> Result<(), Flaw> {
     match found {
         None => Err(Flaw::Missing("applied index")),
         Some(found) if found != said => Err(Flaw::Index { found, said }),
-        Some(_) if !group => Err(Flaw::Missing("group of masters")),
+        Some(_) if !has_membership => Err(Flaw::Missing("group of masters")),
         Some(_) => Ok(()),
     }
 }
@@ -106,6 +107,7 @@ struct Outgoing<'a> {
 
 impl Outgoing<'_> {
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), SnapshotError> {
+        // The base row is local to each store; the receiver writes its own.
         if key == BASE {
             return Ok(());
         }

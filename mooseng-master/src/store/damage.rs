@@ -1,6 +1,7 @@
-//! A read that meets damage: the store is marked, and the process restarts without it.
+//! Handles a read that finds the store damaged: a file marks the store, and the process restarts without it.
 //!
-//! The read can neither fail nor return a guess, and its command may be half applied, so no state in memory is kept.
+//! Reads have no way to return an error, and must not return a guess. The command that made the read may be half
+//! applied, so the state in memory cannot be kept either.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -57,7 +58,8 @@ pub(crate) fn is_damage(error: &fjall::Error) -> bool {
     ) || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
-/// Returns only if an access to the store in `dir` has succeeded.
+/// Returns the value of a successful access to the store in `dir`. On an error the process ends: it restarts without
+/// the store if that is damaged, and otherwise aborts.
 pub(super) fn stop_on<T>(dir: &Path, result: Result<T, fjall::Error>) -> T {
     result.unwrap_or_else(|error| {
         if is_damage(&error) {
@@ -72,7 +74,8 @@ pub(super) fn abort(error: &fjall::Error) -> ! {
     std::process::abort()
 }
 
-/// Restarts without the store that holds an undecodable row. Returns if none does.
+/// Restarts without the open store that holds an undecodable row: the one with this key and, if it is given, this
+/// value. Returns if no store holds the row.
 pub(crate) fn on_undecodable_row(key: &[u8], value: Option<&[u8]>, why: &str) {
     for store in FjallStore::open_below(Path::new("")) {
         if store.get(key).is_some_and(|stored| value.is_none_or(|value| stored == value)) {
@@ -81,12 +84,14 @@ pub(crate) fn on_undecodable_row(key: &[u8], value: Option<&[u8]>, why: &str) {
     }
 }
 
-/// Returns only if this process is no daemon, or the store cannot be marked.
+/// Marks the store in `dir` as damaged and restarts the process. Returns only if this process is no daemon, or if the
+/// marker cannot be created.
 fn restart_without(dir: &Path, why: &str) {
     if restart::is_enabled()
         && let Ok(mut file) = File::create(marker(dir))
     {
-        // The name suffices, as on a full disk. If a power cut takes it, the damage is found again.
+        // The marker's existence is enough, so a failure to write the reason, as on a full disk, is ignored. The marker
+        // is not synced: if a power cut loses it, the damage is found again.
         drop(file.write_all(why.as_bytes()));
         tracing::error!(dir = %dir.display(), why, "the metadata store is damaged; restarting without it");
         restart::immediately();

@@ -19,7 +19,7 @@ use super::view::Views;
 /// The limits of the engine's block cache, which fills on demand. Rows are cached in a higher layer, so it mainly holds
 /// partitions of filters and indexes: about 1.5 bytes per row.
 const BLOCK_CACHE_BYTES: (u64, u64) = (8 << 20, 64 << 20);
-/// The part of a store that its filters and indexes take at most.
+/// A store's filters and indexes take at most its size divided by this.
 const BLOCK_CACHE_DIVISOR: u64 = 16;
 /// Target table size. A table is synced when complete, and a concurrent log sync on the same disk waits for all of it:
 /// with the engine's default of 64 MiB, creates stalled for up to 130 ms (`bench --suite million`).
@@ -95,8 +95,9 @@ impl Engine {
     ) -> Result<(), fjall::Error> {
         self.check_poison()?;
         while self.rows.tree.l0_run_count() >= L0_RUNS_MAX {
-            // The worker runs one compaction per ingestion, and may have spent them all on other levels. Watermark 0 keeps every
-            // version of a row, which is safe for all readers.
+            // The engine's worker runs one compaction per ingestion, and may have spent them all on other levels, so
+            // this thread compacts too. The argument 0 is the watermark for dropping old versions of rows: it keeps
+            // them all, which is safe for all readers.
             self.rows.tree.compact(strategy(), 0)?;
             SystemClock::default().sleep(COMPACTION_POLL);
             self.check_poison()?;

@@ -41,6 +41,7 @@ pub struct IncomingStore {
     store: Option<FjallStore>,
     rows: Vec<(Bytes, Bytes)>,
     row_bytes: usize,
+    /// The last key written; empty before the first row.
     last: Bytes,
 }
 
@@ -112,6 +113,7 @@ impl IncomingStore {
         let store = self.store.take().ok_or(IncomingError::Abandoned)?;
         let finished = write_base(&store, base);
         if let Err(error) = finished {
+            // The store is put back so that dropping `self` removes it.
             self.store = Some(store);
             return Err(error.into());
         }

@@ -46,7 +46,8 @@ impl FjallStore {
 
     fn scrub_table(&self, below: u64) -> Result<(ScrubCursor, u64), fjall::Error> {
         let engine = self.engine();
-        // The version keeps its files, even if a compaction replaces them.
+        // A version is the engine's list of tables at one moment. Holding it keeps their files, even if a compaction
+        // replaces them.
         let version = engine.rows.tree.current_version();
         let Some(table) =
             version.iter_tables().filter(|table| table.id() < below).max_by_key(|table| table.id())
@@ -79,6 +80,7 @@ impl FjallStore {
 /// Verifies the lists of tables. fjall stores their checksums but ignores them, and a wrong sequence number in a list
 /// would revive old rows.
 pub(super) fn verify_manifests(dir: &Path) -> io::Result<()> {
+    // The file `current` starts with the id of the current list, which is the file `v<id>`, and that file's checksum.
     let verify = |keyspace: &Path| {
         let current = fs::read(keyspace.join("current"))?;
         let (id, rest) = current.split_first_chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -87,7 +89,7 @@ pub(super) fn verify_manifests(dir: &Path) -> io::Result<()> {
     };
     for keyspace in fs::read_dir(dir.join("keyspaces")).into_iter().flatten() {
         match verify(&keyspace?.path()) {
-            // The list is being created or was just replaced. The engine reports one that is lost.
+            // The list is being created or was just replaced. If it is really lost, the engine itself reports that.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
             verified => verified?,
         }

@@ -34,7 +34,8 @@ impl Worker for ManageCertificates {
         let Some(settings) = state.settings() else { return };
         let seen = round.registry.credentials.unrecorded(state, round.wall, NODE_BATCH_MAX);
         if !seen.is_empty() {
-            // A full table may refuse them, and would do so again.
+            // The table may be too full for these certificates. It would then refuse every repetition too, so they are
+            // proposed only this once.
             if state.access().node_certificates().len() + seen.len() > NODES_MAX {
                 round.registry.credentials.abandon(&seen);
             }

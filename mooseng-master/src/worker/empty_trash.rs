@@ -12,7 +12,8 @@ use crate::repair::Ledger;
 const FULL_PERCENT: u128 = 95;
 /// Pause that allows the purged space to be freed and reported.
 const PURGE_PAUSE: Duration = Duration::from_secs(30);
-/// The pause is longer by this many times the duration of the search, so that a huge trash without data costs little.
+/// The pause grows by the duration of the last search times this factor, so that repeated searches of a huge trash that
+/// holds no data take little of the leader's time.
 const PAUSE_PER_SEARCH: u32 = 10;
 
 /// The trash worker. It reads the expiry order from the state.
@@ -25,7 +26,7 @@ pub(super) struct EmptyTrash {
 }
 
 impl EmptyTrash {
-    /// Asks for a hundredth of the total space if the chunkservers are nearly full.
+    /// Starts a search of the trash for a hundredth of the total space, if the chunkservers are nearly full.
     fn follow_usage(&mut self, round: &mut Round<'_>) {
         let state = round.group.state();
         let search = &mut round.ledger.trash_search;

@@ -28,7 +28,8 @@ impl Jobs {
                 ServerCommand::Delete(server, replicas) => {
                     replicas.iter().try_for_each(|replica| may_remove(*server, *replica))?
                 }
-                // A listed shard is quarantined if it contradicts the others.
+                // Only full copies are checked. A shard may be quarantined while its row lists it, if it contradicts
+                // the other shards.
                 ServerCommand::Quarantine(server, copies, _) => {
                     let full = copies.iter().filter(|copy| copy.0.is_full_copy());
                     for copy in full {

@@ -3,6 +3,9 @@
 //! The replicated state holds the last recorded state of each subject. The worker compares it with what it sees, so a
 //! new leader continues the log without a gap or a repetition. `changes` decides which differences are recorded, and
 //! when.
+//!
+//! A subject is something with a state, such as a master, its link or a disk, and has a key such as `server/3/0`. The
+//! empty state is the same as no record: it is the normal state of a link or a disk.
 
 mod changes;
 
@@ -95,7 +98,8 @@ fn regions(round: &Round<'_>) -> Observation {
 fn masters(round: &Round<'_>) -> Vec<Observation> {
     let group = round.group;
     let replies = |member: &Member| member.id == group.config().id || group.node().is_active(member.id);
-    // While one incarnation replaces another, the one that replies stands for the number.
+    // While one incarnation of a master replaces another, two members have the same number. Only one is observed,
+    // preferably one that replies.
     let mut members: Vec<&Member> = group.members().members.iter().collect();
     members.sort_by_key(|member| (member.id.number(), !replies(member)));
     members.dedup_by_key(|member| member.id.number());
@@ -115,6 +119,7 @@ fn masters(round: &Round<'_>) -> Vec<Observation> {
 
 fn servers(round: &Round<'_>) -> Vec<Observation> {
     let mut seen = Vec::new();
+    // While this master is congested, the silence of a server does not count. The settling time grows by that period.
     let delay = round.now - round.registry.congestion.silence_until(round.now);
     for (id, server) in round.registry.iter() {
         let key = format!("server/{}", id.raw());
@@ -147,6 +152,7 @@ fn node_of(key: &str) -> &str {
 fn departures(recorded: &BTreeMap<String, String>, seen: &[Observation]) -> Vec<EventRecord> {
     let nodes: BTreeSet<&str> = seen.iter().map(|seen| node_of(&seen.subject.key)).collect();
     let record = |(key, state): (&String, &String)| {
+        // The state of a master is `ID ROLE NAME`. That of its link has no third word, and so gives no event.
         let name = if key.starts_with("master/") { state.splitn(3, ' ').nth(2) } else { None };
         let event = name.map(|name| Event::new("master", name, &format!("{name} has left the group")));
         EventRecord { event, subject: Some(SubjectState { key: key.clone(), state: String::new() }) }

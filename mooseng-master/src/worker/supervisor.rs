@@ -65,8 +65,9 @@ pub(crate) struct WorkerId(usize);
 pub(crate) struct Supervisor {
     workers: Vec<WorkerSlot>,
     limits: Limits,
+    /// When the last round began.
     last: Duration,
-    /// The applied index at the last idle round.
+    /// The applied index at the last round, if that round was idle: it left no proposal pending and sent no command.
     idle_at: Option<u64>,
     /// Whether the workers were allowed to run in the last round.
     is_running: bool,
@@ -145,7 +146,8 @@ impl Supervisor {
         {
             self.turns += 1;
         }
-        // Restoring a missing master takes priority over all other work.
+        // The workers run only while this master may serve reads and the group's membership needs no change: restoring
+        // a missing master takes priority over all other work.
         if !group.node().may_serve_reads(now.mono)
             || !group.reconcile_membership(context.root.map(|root| root.group), now.mono)
         {

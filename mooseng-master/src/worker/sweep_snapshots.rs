@@ -8,7 +8,9 @@ use mooseng_meta::command::TreeCommand;
 use super::{Round, Worker};
 use crate::group::Now;
 
-/// Longer than a read lease. A sweep may let a file overwrite a chunk whose location a reader of the snapshot has cached.
+/// The time between a snapshot's removal and its sweep, which is longer than a read lease. After the sweep a file may
+/// overwrite a chunk that it shared with the snapshot, so no reader of the snapshot may still have that chunk's
+/// location cached.
 const DELAY: Duration = Duration::from_secs(3);
 /// The snapshots that wait out one delay together.
 const BATCH_MAX: usize = 1024;
@@ -16,6 +18,7 @@ const BATCH_MAX: usize = 1024;
 /// The sweeping worker.
 #[derive(Debug, Default)]
 pub(super) struct SweepSnapshots {
+    /// The numbers of the removed snapshots that are swept, one at a time, from `due` on.
     batch: VecDeque<u64>,
     due: Duration,
 }

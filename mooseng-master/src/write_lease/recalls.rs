@@ -25,6 +25,7 @@ pub(crate) const RECALLS_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct Recalls {
     outstanding: BTreeMap<Recalled, Outstanding>,
+    /// The number of the last recall.
     last: u64,
     /// The number of recalls since the process started.
     begun: u64,
@@ -41,7 +42,8 @@ struct Outstanding {
     /// The connection and time of the last transmission.
     sent: Option<(ConnId, Duration)>,
     acknowledged: bool,
-    /// Until then, the lease is revoked if its holder lapses, at the cost of its uncommitted data.
+    /// If the holder lapses before this time, the lease is revoked, at the cost of its uncommitted data. Zero if no
+    /// request has asked for that.
     revokes_until: Duration,
 }
 
@@ -73,7 +75,8 @@ impl Recalls {
         self.outstanding.clear();
     }
 
-    /// Records that a request waits for a lease of `holder`, which loses it if it lapses. Returns whether the recall is new.
+    /// Records that a request waits for a lease of `holder`, which loses the lease if it lapses. Returns whether a
+    /// recall has begun: not if one is outstanding already, or if there are too many.
     pub(crate) fn request_or_revoke(&mut self, what: Recalled, holder: SessionId, now: Duration) -> bool {
         self.add(what, holder, now, now + RESEND_ACKNOWLEDGED_EVERY)
     }
@@ -128,8 +131,8 @@ impl Recalls {
     /// Records that the holder has queued the recall, if it acknowledges over the connection on which the recall was
     /// sent.
     pub(crate) fn acknowledged(&mut self, holder: SessionId, number: u64, over: ConnId) {
-        let mut recall = self.outstanding.values_mut();
-        let recall = recall.find(|recall| (recall.number, recall.holder) == (number, holder));
+        let mut recalls = self.outstanding.values_mut();
+        let recall = recalls.find(|recall| (recall.number, recall.holder) == (number, holder));
         if let Some(recall) = recall.filter(|recall| recall.sent.is_some_and(|(conn, _)| conn == over)) {
             recall.acknowledged = true;
         }

@@ -24,6 +24,7 @@ pub(crate) struct Wait {
     pub(crate) moving: Option<ChunkId>,
     /// Since when the writer has been claiming the space of the trash.
     pub(crate) claiming_since: Option<Duration>,
+    /// When the writer last asked.
     asked: Duration,
     content_version: u64,
 }
@@ -77,7 +78,9 @@ impl Shortages {
         }
     }
 
-    /// Whether an unlinked file may be closed already, so that it is about to be deleted.
+    /// Whether an unlinked file that is reported as open may be closed already, so that it is about to be deleted. The
+    /// first call for a file records the time, and the result is true for `CLOSE_LAG` from then on. It is false while
+    /// too many files are tracked.
     pub(crate) fn may_be_closed(&mut self, orphan: InodeId, now: Duration) -> bool {
         self.orphans.len() < TRACKED_MAX && now < *self.orphans.entry(orphan).or_insert(now) + CLOSE_LAG
     }

@@ -1,4 +1,7 @@
 //! Tracks what this master's writers claim from the trash of other cells, which share the chunkservers.
+//!
+//! A claim names a server that lacks space, and the time since which a writer has waited for it. A cell purges files
+//! with data on that server, or answers that its trash is exhausted. An answer covers only the claims up to its time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +14,8 @@ const SEND_EVERY: Duration = Duration::from_millis(100);
 /// The claims. Their number is bounded by the servers, and that of the answers by the cells times the servers.
 #[derive(Debug, Default)]
 pub(crate) struct TrashClaims {
-    /// For each cell that can answer: the servers on which its trash had nothing for the claims up to this time.
+    /// For each cell that can answer, and each server: the time of the latest claim for which the cell's trash had
+    /// nothing.
     exhausted: BTreeMap<CellId, BTreeMap<ServerId, Duration>>,
     /// The unsent claims, each with the time since which its latest writer waits.
     unsent: BTreeMap<ServerId, Duration>,
@@ -19,7 +23,7 @@ pub(crate) struct TrashClaims {
 }
 
 impl TrashClaims {
-    /// Sets the cells that have not been silent for long. No writer waits for any other.
+    /// Sets the cells that can answer: those that have not been silent for long. No writer waits for any other cell.
     pub(crate) fn follow_cells(&mut self, cells: &BTreeSet<CellId>) {
         self.exhausted.retain(|cell, _| cells.contains(cell));
         for cell in cells {

@@ -1,7 +1,9 @@
 //! Decides when the chunkservers void a cell's write tokens (docs/formats/chunk-token.md).
 //!
-//! A token outlasts its lease, and a snapshot shares chunks without naming them. So all earlier tokens are voided, and the
-//! holders of leases request theirs again. While that may not be repeated, the leases that have ended are named instead.
+//! A token outlasts its lease, so it could change a chunk that a snapshot or a clone has shared since. A snapshot
+//! shares chunks without naming them, so a *voiding* invalidates all earlier tokens, and the holders of leases request
+//! theirs again. Voidings are normally at least `INTERVAL` apart. For a snapshot in between, the leases that have ended
+//! are named one by one instead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +24,9 @@ enum Sharing {
     /// An earlier leader may have shared some.
     #[default]
     Unknown,
+    /// Some have, so a voiding is needed.
     New,
+    /// None have.
     Covered,
 }
 
@@ -32,7 +36,9 @@ pub(crate) struct Voider {
     sharing: Sharing,
     /// Tokens from before this second are void. Later ones are not dated earlier.
     issued_before_unix_s: u64,
+    /// The earliest time of the next voiding.
     void_at: Duration,
+    /// When the command for the last voiding is sent again.
     repeat_at: Duration,
     /// The chunks whose leases may have ended since the last command.
     changed: BTreeSet<ChunkId>,
@@ -44,6 +50,7 @@ impl Voider {
         if self.changed.len() + chunks.len() > CHANGED_MAX {
             self.void_at = now;
         }
+        // Once a voiding is allowed, the next snapshot voids all tokens, and needs no list of chunks.
         if now < self.void_at { self.changed.extend(chunks) } else { self.changed.clear() }
     }
 
@@ -76,11 +83,14 @@ impl Voider {
             self.void_at = now + INTERVAL;
             self.repeat_at = now;
         }
-        let matters = self.issued_before_unix_s > 0 && now_unix_s < self.issued_before_unix_s + TOKEN_SECONDS;
-        (matters && now >= self.repeat_at).then(|| {
-            self.repeat_at = now + INTERVAL;
-            self.issued_before_unix_s
-        })
+        // The command is needed from the first voiding on, until the voided tokens have expired anyway.
+        let is_needed =
+            self.issued_before_unix_s > 0 && now_unix_s < self.issued_before_unix_s + TOKEN_SECONDS;
+        if !is_needed || now < self.repeat_at {
+            return None;
+        }
+        self.repeat_at = now + INTERVAL;
+        Some(self.issued_before_unix_s)
     }
 }
 

@@ -47,7 +47,8 @@ impl Invalidator<'_> {
     ) -> Waits {
         let leases = &mut *self.leases;
         let waits = if touched.again {
-            // The first reply may still be waiting. Without this, a retry would return before the invalidations.
+            // The request was a retry and has changed nothing. The reply to its first attempt may still be waiting, so
+            // the retry waits too, or it would return before the other sessions have invalidated their caches.
             leases.waits_for_retry(by, now)
         } else {
             leases.changed(&touched.inodes, &touched.names, written, by, now)
@@ -81,7 +82,8 @@ impl Invalidator<'_> {
 
         for (conn, batch) in due {
             let InvalidationBatch { session, epoch, number, inodes, changed, commits } = batch;
-            // The directory may have left the session's export, so its names are not sent.
+            // A confined session is one of an export. A changed directory may have left that export, so such a session
+            // does not receive the changed names.
             let is_confined =
                 self.sessions.client(session).is_some_and(|client| export_of(&client).is_some());
             let changed =

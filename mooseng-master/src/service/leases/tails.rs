@@ -1,4 +1,7 @@
 //! Carries out the recoveries of open tails.
+//!
+//! An open tail is a file's last chunk while only its copies record the file's length. A recovery has the chunkservers
+//! measure those copies, and proposes the length that they report.
 
 use std::time::Duration;
 
@@ -57,6 +60,7 @@ fn copies_of(
     let status = |id| match registry.get(id) {
         None => CopyStatus::Lost,
         Some(server) if !server.is_up(now) => CopyStatus::Away,
+        // A server that has not reported this cell's copies yet is assumed to have a current one.
         Some(server) if is_current(id) || !server.has_reported(chunk.cell()) => CopyStatus::Up,
         Some(server) if server.disks.iter().any(|disk| disk.failed) => CopyStatus::Failed,
         Some(_) => CopyStatus::Unreported,
@@ -65,7 +69,9 @@ fn copies_of(
     if copies.iter().any(|(_, status)| *status == CopyStatus::Up) {
         return copies;
     }
-    // Appends skip their commit only under the committed version, so a copy of it on an adopted disk has them all.
+    // No listed copy is up, so full copies (index 0) on servers that the row does not list count too, as on a disk that
+    // another server has adopted. Appends skip their commit only under the committed version, so a copy with at least
+    // that version has them all.
     for (id, index, copy) in registry.replicas(chunk) {
         if index == 0 && !listed.contains(&id) && (row.committed..=row.granted).contains(&copy.version) {
             copies.push((id, status(id)));

@@ -28,7 +28,8 @@ impl Change for pb::BatchRequest {
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         at_most(self.changes.len(), LARGE_BATCH_MAX, "changes")?;
         for inode in self.changes.iter().filter_map(|change| change.inode) {
-            // This only has the attempt counted.
+            // The result is not needed. `admits` records an object that the client may not name, so that the attempt is
+            // counted.
             screen.admits(inode);
         }
         self.changes.iter_mut().filter_map(|change| change.change.as_mut()).try_for_each(
@@ -72,6 +73,8 @@ impl Change for pb::BatchRequest {
                     Item::CommitWrite(request) => pb::CommitWriteRequest { meta, ..request }.command(call)?,
                     Item::CommitPacked(request) => super::packed::commit(meta, request),
                 };
+            // A change with a time is one that the client has already made locally. It is a delegated operation if it
+            // also names its inode, and otherwise the write-back of a file's content or attributes.
             commands.push(match (change.made_ns.map(TimeNs::from_raw), change.inode) {
                 (Some(made_at), Some(inode)) => {
                     if let Context::Creation(creation) = &mut context {

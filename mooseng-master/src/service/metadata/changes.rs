@@ -25,6 +25,7 @@ pub(in crate::service) fn propose_change(
     call.cells.state(cell).sessions.touch(request.id.session, call.now.mono);
     must_acknowledge(group.state(), request)?;
 
+    // `remover` is the user for whom the sticky bit must be checked when the change is applied.
     let command = match (command, remover) {
         (Command::Name(change), Some(uid)) if group.state().format_version() >= FormatVersion::RESILIENCE => {
             NameCommand::RemoveAs { uid, change: Box::new(change) }.into()
@@ -35,8 +36,8 @@ pub(in crate::service) fn propose_change(
     Ok(Action::Propose { cell, request: Some(request), command: Box::new(command), context })
 }
 
-/// Makes a request wait if it is too far ahead of its session's acknowledgements. The state would refuse it
-/// permanently.
+/// Fails with a retryable error if a request's number is too far ahead of the replies that its session has
+/// acknowledged. If it were proposed, the state would refuse it permanently.
 fn must_acknowledge(state: &MetaState, Request { id, acked_below }: Request) -> Result<(), CallError> {
     let acked = state.session_table().acked_below(id.session).unwrap_or(0).max(acked_below);
     if id.seq.saturating_sub(acked) < UNACKED_MAX {

@@ -1,4 +1,6 @@
 //! Grants and recalls credit under quotas.
+//!
+//! Credit is an amount of bytes and inodes under one quota that a session may use without asking the masters again.
 
 use std::cmp::Reverse;
 
@@ -46,8 +48,12 @@ fn recall(call: &mut Call<'_>, state: &MetaState, request: &CreditRequest) {
     }
 }
 
-/// Adds the open, unlinked files to a request, and assesses it. A client reports a close late, so the request waits for a
-/// while if it would fit without them. They matter to a request for inodes too, because its surplus includes bytes.
+/// Sets `request.unlinked_bytes` to the bytes of the files that are open and unlinked, and decides whether the request
+/// fits its quota. Those bytes matter to a request for inodes too, because the surplus that is granted with it includes
+/// bytes.
+///
+/// A client reports a close late. So if the request would fit without the files that may be closed already, the result
+/// is `Shortage::Held`, on which the client asks again.
 fn assess(
     call: &mut Call<'_>,
     state: &MetaState,
@@ -88,6 +94,7 @@ impl Operation for schema::TakeCreditRequest {
         let Some(status) = state.accounts().quota(request.account, now) else {
             return respond(&pb::TakeCreditReply { granted: None, is_unlimited: true });
         };
+        // A request for nothing only asks how the quota counts bytes.
         if request.need == Amount::ZERO {
             let counts_allocated = status.quota.counts == ByteCount::Allocated;
             return respond(&schema::TakeCreditReply { counts_allocated, ..Default::default() });
@@ -96,6 +103,7 @@ impl Operation for schema::TakeCreditRequest {
             Err(Shortage::Exceeded) => Err(FsError::QuotaExceeded.into()),
             Err(Shortage::Held) => {
                 recall(call, state, &request);
+                // The reply grants nothing, so the client repeats its request.
                 respond(&pb::TakeCreditReply::default())
             }
             Ok(_) => {

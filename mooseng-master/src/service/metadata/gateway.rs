@@ -57,6 +57,8 @@ impl Operation for schema::ChangedNamesRequest {
             name: Bytes::copy_from_slice(name.as_bytes()),
             kind: state.namespace().attributes_at(parent, name).map_or(0, |attr| attr.kind.raw().into()),
         };
+        // There is no page if the request has no cursor, or if the names since its cursor are not known. The reply then
+        // reports a gap, and has the cursor of the end.
         let page = since.and_then(|since| {
             let names: Vec<_> =
                 cell.recent.names.since(parent, since)?.take(CHANGED_MAX).map(describe).collect();
@@ -89,7 +91,8 @@ impl Operation for schema::GetGrowthRequest {
     }
 }
 
-/// Gateways are not confined.
+/// Refuses these requests to the clients of exports. Only gateways send them, and a gateway is not confined to an
+/// export.
 macro_rules! refuse_confined {
     ($($request:ty),*) => {$(
         impl Screened for $request {

@@ -25,7 +25,8 @@ impl Change for pb::CreateRequest {
         Ok(())
     }
 
-    /// Clients report the umask's effect at every format version, but older ones cannot log it.
+    /// Clients always send `umasked`, the bits that the umask has removed. Format versions without ACLs cannot log it,
+    /// so it is dropped there.
     fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         let has_acls = call.supports(session_of(self.meta).cell(), FormatVersion::POSIX);
         create(pb::CreateRequest { umasked: if has_acls { self.umasked } else { 0 }, ..self })
@@ -68,6 +69,7 @@ impl Change for schema::CreateUnnamedRequest {
 
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         screen.mask(&mut self.parent);
+        // No quota refuses a prepaid file, so a client of an export may not create one.
         self.prepaid = false;
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The declaration of a metadata operation. Nothing that protects the cluster has a default.
+//! The traits that declare a metadata operation. The format version and the checks for clients of exports have no
+//! default, so a new operation does not compile without them.
 
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
@@ -31,7 +32,8 @@ pub(in crate::service) trait Change: Rpc {
     /// Its session and number.
     fn meta(&self) -> Option<pb::RequestMeta>;
 
-    /// For a client of an export: masks every inode number in it, and withdraws the options that the export cannot grant.
+    /// For a client of an export: replaces each inode number that the client may not name by one that does not exist,
+    /// and withdraws the options that the export cannot grant.
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError>;
 
     /// Returns its command, and the context from which the reply is built.

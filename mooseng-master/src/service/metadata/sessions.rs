@@ -21,8 +21,9 @@ use crate::wire::read_cell;
 
 /// A client's clock may be off by this much. The time that a keep-alive is on its way counts too.
 const CLIENT_SKEW_MAX_S: i64 = 60;
+/// The most hazards that are kept from one keep-alive.
 const HAZARDS_MAX: usize = 8;
-/// A gateway reports its own demand, and that for each export.
+/// The most demands for a rate in one keep-alive. A gateway reports its own, and one for each export.
 const DEMANDS_MAX: usize = 1 + mooseng_types::export::EXPORTS_MAX;
 
 /// Opens a session. With `replaces`, a disconnected session of the same name is assumed to belong to the mount's dead
@@ -45,7 +46,8 @@ pub(super) fn open_session(
     let mut name = request.name;
     name.truncate(name.floor_char_boundary(CLIENT_NAME_MAX));
     if request.replaces {
-        // A client that reclaims its own session is not its successor.
+        // A predecessor has the same name and another client id: a client that reclaims its own session replaces
+        // nothing. A client of an export can replace only sessions of that export.
         let is_reachable =
             |other: [u8; 16]| export_of(&client).is_none_or(|export| export_of(&other) == Some(export));
         let is_predecessor =
@@ -131,18 +133,20 @@ impl Operation for schema::ResumeSessionRequest {
         }
         let epoch = epoch_at(group.state().format_version(), self.read_epoch);
         if !self.list_follows && cell.leases.is_new_epoch(id, epoch) {
-            // The session has given up read leases under which files may be open.
+            // A new epoch means that the session has given up its read leases, under which it may have opened files
+            // without reporting them. This request does not list its open files, so they are unknown.
             cell.sessions.mark_unconfirmed(id);
         }
-        let counts = cell.leases.resumed(id, epoch, now);
-        if counts {
+        let are_leases_valid = cell.leases.resumed(id, epoch, now);
+        if are_leases_valid {
             cell.leases.reclaim(id, self.delegated.iter().map(|raw| inode(*raw)));
         }
         cell.recaller(call.out).send_recalls(now);
         cell.invalidator(call.out).poll_invalidations(now);
         let address = call.cluster.versions.address(call.conn);
         let mut shares = Vec::new();
-        // A probe for the leader has no report either, so the last one stays.
+        // A request without a report on rates, such as a probe for the leader, leaves the session's last report in
+        // force.
         if let Some(report) = self.rates {
             shares =
                 rate_limits::shares(groups.root().state(), group.state(), cell, id, address, &report, now);
@@ -163,7 +167,8 @@ impl Operation for schema::ResumeSessionRequest {
                 group.state().accounts().excess_credit(id, group.steady_time(call.now)),
             ),
             write_back_bytes: Some(call.delegator(group.cell()).reserve(group.state(), id, now)),
-            read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
+            // A session with epoch 0 takes no read leases.
+            read_lease_ms: (epoch > 0).then_some(if are_leases_valid { TERM.as_millis() as u32 } else { 0 }),
         })
     }
 }
@@ -185,7 +190,8 @@ impl Screened for schema::ResumeSessionRequest {
         at_most(self.open_inodes.len(), OPEN_MAX, "open_inodes")?;
         at_most(self.delegated.len(), WRITE_BACK_MAX, "delegated")?;
         self.open_inodes.retain(|raw| screen.admits(*raw));
-        // Buffered changes may themselves remove the permission, or follow one that did.
+        // A client reclaims the delegations under which it has buffered changes. Those changes may themselves remove
+        // its permission to write, or follow one that did, so an object's owner keeps its delegation too.
         let may_write = screen.view.check_writable().is_ok();
         let is_owner = |raw| screen.view.check_owner(inode(raw)).is_ok();
         self.delegated

@@ -72,10 +72,11 @@ impl Operation for pb::CheckSpaceRequest {
         let state = call.state_of(self.inode)?;
         let mut placer = call.cells.state(state.cell()).placer(call.cluster, call.out);
         let attr = state.namespace().attributes(inode(self.inode))?;
-        let inside = attr.size.saturating_sub(self.offset).min(self.length);
-        let needed = self.length - inside.min(attr.allocated().unwrap_or(attr.size));
+        let within_size = attr.size.saturating_sub(self.offset).min(self.length);
+        let needed = self.length - within_size.min(attr.allocated().unwrap_or(attr.size));
         let fits = |trash| needed <= placer.space().free_bytes_for(state, attr.inode, trash);
-        // Nothing is reserved, so the trash stays until the writes need its space.
+        // The range may fit only once the trash is purged. This request reserves nothing, so the trash stays until the
+        // writes need its space.
         if fits(Trash::Kept) || fits(Trash::Purged) {
             return respond(&pb::Empty {});
         }
@@ -96,6 +97,7 @@ impl Operation for pb::CheckSpaceRequest {
             });
         }
         let index = ChunkIndex::of_offset(self.offset).ok_or(FsError::FileTooLarge)?;
+        // Waiting for deletions helps only if the range is within the total size of the disks.
         if needed <= placer.cluster.registry.capacity(now).0
             && placer.awaits_space(state, (attr.inode, index), now)
         {

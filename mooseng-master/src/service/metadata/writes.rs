@@ -21,14 +21,17 @@ impl Change for pb::GrantWriteRequest {
         self.meta
     }
 
-    /// The handler counts a blocked write against a region before the permission is checked.
+    /// Checks the permission early. Otherwise it would be checked only when the command is applied, after the handler
+    /// has counted a blocked write against a region.
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         screen.mask(&mut self.inode);
         let is_repeated =
             screen.state.session_table().stored_reply(request(self.meta.as_ref())?.id).is_some();
         match screen.view.check_write(inode(self.inode)) {
+            // A request that has been applied before must get its stored reply, and not a refusal.
             Err(FsError::ReadOnly) if !is_repeated => return Err(FsError::ReadOnly.into()),
-            // Another client's buffered change may yet permit the write. The writer then tries the same servers again.
+            // Another client's buffered change may yet permit the write, so the request is not refused here. Its failed
+            // servers are ignored, and the writer tries the same servers again under a new version.
             Err(_) if !self.failed_servers.is_empty() => {
                 self.failed_servers.clear();
                 self.renew = true;

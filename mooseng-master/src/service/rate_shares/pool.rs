@@ -7,7 +7,8 @@ use mooseng_types::SessionId;
 
 /// A limited client reports every second. After this silence, its share goes to the others.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The level is kept this long for each member, so that computing it takes a fixed part of the leader's time.
+/// The level, the most that one member gets, is recomputed only after this time multiplied by the number of members.
+/// Computing it thus takes a fixed part of the leader's time.
 const KEPT_PER_MEMBER: Duration = Duration::from_micros(100);
 /// A client that has not used up its share may grow by this factor until its next report.
 const HEADROOM: f64 = 2.0;

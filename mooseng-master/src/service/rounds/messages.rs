@@ -1,4 +1,7 @@
 //! Converts the messages of rounds to and from the schema.
+//!
+//! A function such as `ask` builds the wire form of a message, and its `read_` counterpart parses it. An extent is the
+//! committed data at one chunk index of a file.
 
 use std::time::Duration;
 
@@ -111,6 +114,7 @@ pub(super) fn read_page(page: pb::RoundPage) -> Page {
 
 pub(super) fn extent(wanted: &WantedExtent) -> schema::RoundExtent {
     schema::RoundExtent {
+        // The wire form is the inode id without its cell, which `read_position` replaces by that of the reader.
         object: wanted.inode.raw() & ID_COUNT_MAX,
         index: wanted.index.raw(),
         ..Default::default()

@@ -26,12 +26,16 @@ pub(in crate::service) fn answer_for_follower(
         answer: impl Fn(R) -> Result<Vec<u8>, FsError>,
     ) -> Option<Result<Vec<u8>, FsError>> {
         let mut request = request.clone();
-        request.screen(screen).ok().filter(|()| screen.view.sees(inode(subject)))?;
+        if request.screen(screen).is_err() || !screen.view.sees(inode(subject)) {
+            return None;
+        }
         let body = match request.check(screen).and_then(|()| answer(request.clone())) {
             Ok(body) => body,
             Err(error) => return Some(Err(error)),
         };
         let mut reply = R::Reply::decode(Bytes::from(body)).ok()?;
+        // `filter` removes what the client may not see. It returns a command if one must be applied first, which only
+        // the leader can propose.
         request.filter(&mut reply, screen).is_none().then(|| Ok(reply.encode_to_vec()))
     }
 

@@ -97,7 +97,8 @@ fn change(
     propose(command, SecurityReply::Status)
 }
 
-/// Returns the command for a change, or refuses what not even force allows.
+/// Returns the command for a change. Refuses an invalid change, with or without `force`; `guards` has the checks that
+/// `force` skips.
 fn command_for(
     census: &Census<'_>,
     from: &Principal,
@@ -214,10 +215,11 @@ fn issue(census: &Census<'_>, certificate_request: pb::IssueCertificateRequest) 
     {
         return rejected(format!("the name must have 1 to {NAME_BYTES_MAX} bytes and no control characters"));
     }
+    // Export 0 means that the certificate is not confined to an export.
     match role {
         _ if certificate_request.export == 0 => {}
         Role::Client => {}
-        // An earlier release would let it administer the whole cluster.
+        // An earlier release would let an export's administrator administer the whole cluster.
         Role::Admin => require_version(state, FormatVersion::INTEGRITY, "administrators of exports")?,
         _ => return rejected("only a client's or an administrator's certificate can name an export".into()),
     }
@@ -259,7 +261,8 @@ fn issue(census: &Census<'_>, certificate_request: pb::IssueCertificateRequest) 
     propose(SecurityCommand::RecordNodes(vec![row.clone()]), SecurityReply::Issued(chain, row))
 }
 
-/// Refuses a key pair that is revoked or has other rights. One record could not describe both certificates.
+/// Refuses a key pair that is revoked, or that already has a certificate with another role or export. The state has one
+/// record for each key pair, which could not describe both certificates.
 pub(in crate::service) fn must_be_issuable(
     state: &MetaState,
     node: &NodeId,

@@ -28,6 +28,7 @@ const STARTED_MAX: usize = 16;
 pub(in crate::service) fn may_remove(state: &MetaState, command: &Command) -> bool {
     let Command::Cluster(ClusterCommand::Tree(command)) = command else { return false };
     match **command {
+        // A step of a job counts only if the job has ended, and so is no longer among the running ones.
         TreeCommand::AdvanceJob(token) => !state.trees().running_jobs().contains_key(&token),
         _ => matches!(**command, TreeCommand::Create(_) | TreeCommand::Remove(_)),
     }
@@ -63,7 +64,9 @@ impl SnapshotWork {
         self.unseen.insert(newest, waits.clone());
     }
 
-    /// Returns the clients that may not see a snapshot yet. Those of an earlier leader may have missed any.
+    /// Returns the invalidations that must still be acknowledged before all clients see the snapshot with this number,
+    /// or `None` if there are none. If this leader has no record of the snapshot, any client with a lease from an
+    /// earlier leader may have missed it.
     pub(in crate::service) fn awaited(
         &self,
         leases: &LeaseTable,
@@ -82,7 +85,8 @@ impl SnapshotHandler<'_> {
             return;
         }
         self.void_tokens(group.state(), now);
-        // Both end in deletions, which wait until a restore is confirmed.
+        // Scheduled snapshots and copies of patches both lead to deletions, so neither starts while a restore is
+        // unconfirmed.
         if self.work.trees_due <= now.mono && !self.ledger.holds_deletions {
             self.work.trees_due = now.mono + REVIEW_EVERY;
             self.request_scheduled(group.state(), now);
@@ -112,7 +116,9 @@ impl SnapshotHandler<'_> {
         }
     }
 
-    /// Ends a snapshot's cut, unless a write grant has overtaken its entry. That lease is then recalled too.
+    /// Ends a snapshot's cut, during which new write leases in its tree are held back. If a write lease was granted
+    /// before the snapshot's entry, the entry is refused with `LeaseHeld`. The cut then continues, and recalls that
+    /// lease too.
     pub(super) fn tree_applied(
         &mut self,
         group: &mut Group,
@@ -137,7 +143,7 @@ impl SnapshotHandler<'_> {
                 continue;
             }
 
-            // A request that is not repeated expires.
+            // A request for a cut expires unless it is repeated, so that of a running one is renewed.
             let running = cuts
                 .wanted()
                 .find(|wanted| wanted.root == root && wanted.origin == Origin::Scheduled)

@@ -1,4 +1,5 @@
-//! Tells the chunkservers which write tokens are older than the last snapshot or clone.
+//! Sends the chunkservers the commands that void write tokens from before the last snapshot or clone. A token outlasts
+//! its lease, so it could otherwise change a chunk that has become shared. `write_lease::voiding` decides when.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ pub(super) fn has_shared(command: &Command, response: &Reply) -> bool {
         (Command::Cluster(ClusterCommand::Tree(tree_command)), Reply::Done) => {
             matches!(**tree_command, TreeCommand::Create(_))
         }
+        // The reply to a step of a job is the number of chunks that the step has shared.
         (Command::Cluster(ClusterCommand::Tree(tree_command)), Reply::Changed(1..)) => {
             matches!(**tree_command, TreeCommand::AdvanceJob(_))
         }
@@ -35,6 +37,8 @@ fn command(state: &MetaState, since_unix_s: u64, ended: Vec<EndedLease>) -> Void
 impl SnapshotHandler<'_> {
     /// Voids the tokens of all ended leases, ahead of the reply to a snapshot or a clone.
     pub(super) fn protect_shared(&mut self, state: &MetaState, now: Now) {
+        // If a voiding of all earlier tokens is due, it covers these leases. Otherwise each ended lease is named to the
+        // servers of its chunk.
         let Some((since_unix_s, changed)) = self.work.voider.shared(now.mono) else {
             return self.void_tokens(state, now);
         };

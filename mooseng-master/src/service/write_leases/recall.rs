@@ -42,7 +42,7 @@ impl Recaller<'_> {
         }
     }
 
-    /// Recalls the leases on chunks that are being quiesced.
+    /// Requests recalls of the leases on chunks that repair is quiescing: it needs them to have no writer.
     pub(crate) fn recall_for_quiesce(&mut self, quiescer: &Quiescer, state: &MetaState, now: Duration) {
         for chunk in quiescer.held() {
             let Some(row) = state.chunk(chunk) else { continue };
@@ -56,8 +56,8 @@ impl Recaller<'_> {
         }
     }
 
-    /// Sends the recalls of a cell that are due. A lapsed holder cannot answer, so its lease is revoked instead,
-    /// unless only a cut has asked for it.
+    /// Sends the recalls of a cell that are due. A lapsed holder cannot answer, so its lease is revoked instead. It
+    /// keeps the lease if the recall was only for a snapshot's cut (`Recalls::request`).
     pub(crate) fn send_recalls(&mut self, now: Duration) {
         for Recalled::Chunk { inode, index } in
             self.recalls.drop_lapsed(now, |session| self.sessions.is_lapsed(session))
@@ -75,7 +75,7 @@ impl Recaller<'_> {
         self.send_recalls(now);
     }
 
-    /// Ends the recalls of leases that an applied entry has moved.
+    /// Ends the recalls of the leases that an applied entry has taken from their holders.
     pub(crate) fn end_recalls(&mut self, group: &Group, moved: LeaseChanges) {
         let state = group.state();
         self.recalls.moved(moved, |what, holder| {

@@ -1,4 +1,6 @@
-//! Keeps servers whose transfers fail from taking all places of balancing.
+//! Keeps servers whose transfers fail from using up the limit on concurrent balancing transfers.
+//!
+//! A route is a pair of a source and a target server. It is *suspect* if one of its ends fails with two other servers.
 
 use std::time::Duration;
 

@@ -101,7 +101,8 @@ fn send_build(
     round.send_command(ServerCommand::Fetch(server, fetch));
 }
 
-/// Returns the priority of a chunk's transfer at the disks that take part.
+/// Returns the priority of a chunk's transfer at the disks that take part. A transfer is `awaited` if a client may be
+/// waiting for it.
 fn priority(ledger: &Ledger, chunk: ChunkId, awaited: bool) -> Priority {
     if awaited || ledger.needs(chunk, Urgency::LastCopy) {
         Priority::Urgent
@@ -132,6 +133,7 @@ fn end_reconcile(round: &mut Round<'_>, chunk: ChunkId, version: ChunkVersion) {
 struct CommandBatches {
     describe: BTreeMap<ServerId, Vec<ReplicaId>>,
     verify: BTreeMap<ServerId, Vec<ReplicaId>>,
+    /// By server and by the seconds for which it keeps the replicas.
     quarantine: BTreeMap<(ServerId, u64), Vec<(ReplicaId, ChunkVersion)>>,
 }
 
@@ -141,7 +143,8 @@ impl CommandBatches {
             round.send_command(ServerCommand::Verify(server, replicas));
         }
         for (server, shards) in self.describe {
-            // The planner may be ahead of the assessment, and only the answers about sought chunks are kept.
+            // A server's answer is kept only if its chunk is in `sought`. The planner may ask before the chunk's
+            // assessment has added it there, so it is added here.
             for shard in &shards {
                 round.ledger.sought.insert(shard.chunk());
             }

@@ -30,6 +30,8 @@ pub(super) fn obstacle(round: &Round<'_>, runs: &mut Runs, chunk: ChunkId, step:
     is_hung.then_some(Obstacle::HungDisk)
 }
 
+/// Repeats a placement under growing assumptions. If it succeeds with idle servers, they are only busy. If it needs
+/// empty ones too, space is missing. Otherwise no server is suitable.
 fn obstacle_to_placing(
     round: &Round<'_>,
     finds_server: impl Fn(&RoundView<'_, '_>) -> bool,

@@ -46,7 +46,9 @@ pub(super) struct Runs {
 }
 
 impl Runs {
-    /// Returns the outcome of an earlier placement for these needs, if it can serve another chunk.
+    /// Returns the outcome of an earlier placement for these needs, and counts the chunk towards its run. `Some(None)`
+    /// means that the placement found no server. `None` means that the caller must compute a new one: there is no run
+    /// for these needs, it is full, or its server is not `usable`.
     pub(super) fn reuse(
         &mut self,
         needs: &Needs,

@@ -5,8 +5,9 @@ use mooseng_types::{ChunkId, ReplicaId, ServerId};
 use crate::repair::{Build, Origin};
 use crate::worker::{Patch, Round, Source};
 
-/// Returns the source for a copy or shard: the shard itself if it is being moved, otherwise the inputs of the erasure
-/// code, the nearest to `target` first. Returns `None` if none of the servers is known.
+/// Returns the source from which `target` gets the replica with this index: the shard itself if it is being moved,
+/// otherwise the inputs of the erasure code, the nearest to `target` first. `others` are further shards that are built
+/// in the same pass, each with its server. Returns `None` if none of the servers is known.
 pub(super) fn source(
     round: &Round<'_>,
     chunk: ChunkId,
@@ -32,6 +33,7 @@ pub(super) fn source(
             None => {
                 shards.sort_by_key(|(server, _)| distance(*server));
                 let shards = shards.iter().filter_map(|(server, index)| Some((address(*server)?, *index)));
+                // Index 0 is a decoded full copy, which must include the patch over the shards.
                 let patch = if index == 0 { patch(round, chunk) } else { None };
                 let other = |&(index, server)| Some((address(server)?, ReplicaId::new(chunk, index)?));
                 let others = others.iter().filter_map(other).collect();

@@ -63,11 +63,16 @@ impl Changes {
                 continue;
             }
             let since = earlier.get(&subject.key).copied().unwrap_or(now);
+            // Taking a token delays the time at which the bucket is full by `REFILL`. The bucket has no token if that
+            // time would be more than `BURST` refills away.
             let full_at = self.full_at.get(&subject.key).copied().unwrap_or(now) + REFILL;
-            if now < since + settle || full_at > now + BURST * REFILL || records.len() >= limit {
+            let is_settling = now < since + settle;
+            let lacks_token = full_at > now + BURST * REFILL;
+            if is_settling || lacks_token || records.len() >= limit {
                 self.differs_since.insert(subject.key, since);
                 continue;
             }
+            // This change takes the last token.
             if full_at > now + (BURST - 1) * REFILL {
                 let message = format!(
                     "{}; it is flapping, so the next change is recorded up to 10 minutes late",

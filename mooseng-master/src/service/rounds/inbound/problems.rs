@@ -1,4 +1,4 @@
-//! The messages that tell an administrator why a round waits or is incomplete.
+//! The messages that explain to an administrator why a round waits or is incomplete.
 
 use mooseng_meta::Omitted;
 use mooseng_types::CellId;
