@@ -14,7 +14,8 @@ pub const CELLS_MAX: usize = 256;
 pub const JUNCTION_DEPTH_MAX: usize = 16;
 /// Maximum number of voters of a cell.
 pub const CELL_VOTERS_MAX: usize = 16;
-/// A cell allocates inode counts from `slot << SLOT_SHIFT` up to the start of the next slot.
+/// An inode id consists of a cell and a *count*. Each cell of a junction has a slot, and allocates counts from `slot <<
+/// SLOT_SHIFT` up to the start of the next slot, so that no two of them allocate the same count.
 pub const SLOT_SHIFT: u32 = 40;
 
 /// How the cells of a junction relate to each other.
@@ -55,7 +56,7 @@ pub struct Junction {
 }
 
 impl Junction {
-    /// Returns the greatest role that the map has recorded; `None` if the junction is shared.
+    /// Returns the latest primary that the map has recorded, with its generation; `None` if the junction is shared.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
         Some(Role { generation: self.generation, primary: self.primary? })
@@ -127,7 +128,7 @@ impl MirrorSettings {
     /// The lowest limit in bytes per second.
     pub const BANDWIDTH_MIN: u64 = 64 << 10;
 
-    /// Whether both settings are in their ranges.
+    /// Whether both settings are in their ranges. The bandwidth limit must be 0, or at least `BANDWIDTH_MIN`.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         Self::INTERVALS.contains(&self.interval) && !(1..Self::BANDWIDTH_MIN).contains(&self.bandwidth_limit)
@@ -181,8 +182,9 @@ impl CellMap {
         self.junctions.get(&self.cell(cell)?.junction)
     }
 
-    /// Returns the root directory of an export in a cell, or `None` if it is not in that cell. The cells of a junction
-    /// number their objects alike, except below the root of a shared directory.
+    /// Returns the root directory of an export in a cell, or `None` if it is not in that cell. An object has the same
+    /// inode count in all cells of a junction, so the export's root is found by its count. In a shared directory this
+    /// holds only for the directory's own root.
     #[must_use]
     pub fn export_root_in(&self, export: &mooseng_types::Export, cell: CellId) -> Option<InodeId> {
         if cell == export.cell {

@@ -75,6 +75,7 @@ struct Findings<'a> {
 }
 
 impl Findings<'_> {
+    /// Records a violation, which `otherwise` describes, unless the condition `holds`.
     fn require(&mut self, holds: bool, otherwise: impl FnOnce() -> String) {
         if !holds && self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(Violation(otherwise()));
@@ -131,6 +132,7 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
         violations: Vec::new(),
         omitted: 0,
     };
+    // Table `o` has the orphans. docs/formats/metadata-rows.md lists all tables.
     each(state, b"o", |key, _| {
         findings.orphans.insert(inode_of(key).raw());
     });
@@ -204,7 +206,7 @@ fn check_objects(findings: &mut Findings<'_>) {
     check_totals(findings, used);
 }
 
-/// Returns the object of a key that starts with one.
+/// Returns the inode id that follows the table byte of a key.
 fn inode_of(key: &[u8]) -> InodeId {
     InodeId::from_raw(key::number_at(key, 1))
 }
@@ -217,10 +219,12 @@ fn each(state: &MetaState, table: &[u8], mut show: impl FnMut(&[u8], &[u8])) {
     });
 }
 
-/// Checks that exactly the objects in the trash have an expiry row.
+/// Checks that exactly the objects in the trash (table `w`) have an expiry row (table `e`). An expiry key is the table
+/// byte, the due time at offset 1, and the inode at offset 9.
 fn check_trash(findings: &mut Findings<'_>) {
     let state = findings.state;
     let mut balance = Balance::new(findings.state.totals().inodes);
+    // Returns the expiry key that a trash row should have.
     let end = |key: &[u8], value: &[u8]| key::trash_end(decode::<TrashRow>(key, value).due(), inode_of(key));
     let fact = |end: &[u8]| [key::number_at(end, 1), end.len() as u64];
     each(state, b"w", |key, value| {
@@ -231,7 +235,8 @@ fn check_trash(findings: &mut Findings<'_>) {
     if !balance.has_suspects() {
         return;
     }
-    // The first expiry row that is missing or stray.
+    // The tables differ. Scan both again for the suspect inodes, to find the earliest expiry row that is missing or
+    // stray.
     let rows = &state.tables.rows;
     let mut first = None;
     let mut inspect = |end: &[u8], is_matched: &dyn Fn(InodeId) -> bool| {
@@ -251,7 +256,7 @@ fn check_trash(findings: &mut Findings<'_>) {
     }
 }
 
-/// `used` is the sum of the files' lengths.
+/// Checks the counters against the objects that were found. `used` is the sum of the files' lengths.
 fn check_totals(findings: &mut Findings<'_>, used: u64) {
     let counters = findings.state.tables.counters;
     let inodes = findings.inodes.count();
@@ -262,13 +267,15 @@ fn check_totals(findings: &mut Findings<'_>, used: u64) {
     findings.require(totals.used_bytes == used, || {
         format!("files have {used} bytes, but the counter is {}", totals.used_bytes)
     });
+    // Ids sort by their cell first, so all belong to this cell if the lowest and the highest do.
     let ends = [findings.inodes.iter().next(), findings.inodes.iter().next_back()];
     let cell = findings.state.cell();
     for inode in ends.into_iter().flatten().map(InodeId::from_raw) {
         findings
             .require(inode.cell() == cell, || format!("{inode} belongs to {}, not to {cell}", inode.cell()));
     }
-    // Higher counts belong to the other cells of the junction.
+    // No object may have a count that this cell has yet to allocate. Counts above its range belong to the other cells
+    // of the junction.
     let unissued = counters.next_inode..=findings.state.cells().cell_state().last_inode_count();
     let early =
         findings.inodes.iter().map(InodeId::from_raw).rfind(|inode| unissued.contains(&inode.count()));

@@ -203,6 +203,8 @@ impl Command {
             return result;
         }
         if self.awaited_tail(tables).is_some() {
+            // The command depends on the length of a file with an open tail. `LeaseHeld` makes the client try again
+            // later.
             Err(FsError::LeaseHeld)
         } else if tables.is_shared() {
             // A shared cell has no quotas.
@@ -214,6 +216,8 @@ impl Command {
         }
     }
 
+    /// Whether the command adds metadata, and may be refused with `ENOSPC` while the masters lack space. Changes that a
+    /// client has already accepted from a program must not be refused, and neither may a batch that contains one.
     pub(crate) fn is_refusable_growth(&self, tables: &Tables) -> bool {
         match self {
             Self::Name(command) => command.is_refusable_growth(tables),
@@ -299,8 +303,8 @@ impl Command {
         }
     }
 
-    /// Calls `with` for each inode, identified by number in the command, whose content, attributes or names it changes
-    /// or returns.
+    /// Calls `with` for each inode whose content, attributes or names the command changes or returns. This covers only
+    /// the inodes that the command gives by number; `each_name` covers those that it gives by name.
     pub fn each_object(&self, with: &mut impl FnMut(InodeId)) {
         match self {
             Self::Name(command) => command.each_object(with),

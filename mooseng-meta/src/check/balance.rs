@@ -29,13 +29,13 @@ impl Balance {
     /// Records that one table states a fact about `subject` this many times.
     pub(super) fn add(&mut self, subject: u64, fact: [u64; 2], times: u64) {
         let words = [subject, fact[0], fact[1]].map(u64::to_le_bytes);
-        // Only an odd hash has no multiple that is zero.
         let at = self.bucket(subject);
+        // The hash is made odd, so that its wrapping product with `times` is zero only if `times` is.
         let hash = xxh3_64(words.as_flattened()) | 1;
         self.0[at] = self.0[at].wrapping_add(hash.wrapping_mul(times));
     }
 
-    /// Records that the other table does.
+    /// Records that the other table states a fact about `subject` this many times.
     pub(super) fn subtract(&mut self, subject: u64, fact: [u64; 2], times: u64) {
         self.add(subject, fact, times.wrapping_neg());
     }

@@ -17,13 +17,17 @@ impl IdSet {
     /// Returns whether the id is new.
     pub(super) fn insert(&mut self, id: u64) -> bool {
         let word = self.words.entry(id / 64).or_default();
-        std::mem::replace(word, *word | bit(id)) & bit(id) == 0
+        let is_new = *word & bit(id) == 0;
+        *word |= bit(id);
+        is_new
     }
 
     /// Returns whether the id was in the set.
     pub(super) fn remove(&mut self, id: u64) -> bool {
-        let word = self.words.get_mut(&(id / 64));
-        word.is_some_and(|word| std::mem::replace(word, *word & !bit(id)) & bit(id) != 0)
+        let Some(word) = self.words.get_mut(&(id / 64)) else { return false };
+        let was_present = *word & bit(id) != 0;
+        *word &= !bit(id);
+        was_present
     }
 
     pub(super) fn contains(&self, id: u64) -> bool {

@@ -1,4 +1,5 @@
-//! Checks that the staged rows and the marks of rounds exist only while they are needed.
+//! Checks the rows that replication rounds leave in a cell. An object may lack a name only while a round is being
+//! installed, records are staged only for a source that has a round, and only directories are marked as local-only.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! The encoding of entries and vectors, in rows and in rounds. Equal values have equal bytes.
+//! The encoding of a shared directory's path entries and version vectors (see `crate::crdt`), in rows and in rounds.
+//! Equal values have equal bytes.
 
 use bytes::Bytes;
 use mooseng_types::FileKind;
@@ -156,6 +157,8 @@ impl Reader<'_> {
     }
 }
 
+/// Whether an entry is canonical and consistent: its versions have distinct dots, both lists are sorted, and `seen`
+/// covers every change. A directory keeps its attributes in `entry.directory`, and any other version has its own.
 fn is_valid(entry: &Entry) -> bool {
     let has_attributes = |version: &Version| match version.kind {
         FileKind::Directory => version.attributes.is_none() && entry.directory.is_some(),

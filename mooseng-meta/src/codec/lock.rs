@@ -32,6 +32,7 @@ impl Reader<'_> {
         let mode = if self.bool()? { LockMode::Exclusive } else { LockMode::Shared };
         let first = self.var()?;
         let last = self.var()?;
+        // `LockRange::new` cuts off an end that is too high. Such an end is not canonical, so it is refused.
         let range = LockRange::new(first, last).filter(|range| range.last() == last);
         Ok(Lock { owner, mode, range: range.ok_or(CodecError::Value("range"))?, pid: self.narrow()? })
     }

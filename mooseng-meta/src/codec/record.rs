@@ -117,7 +117,8 @@ impl Writer {
         self.object(record.object());
         match record {
             Record::Object(object) => {
-                // An inode id of the root cell equals its count.
+                // A record names objects by their count, without a cell. An inode id of the root cell equals its count,
+                // so the object is encoded as an inode row of that cell.
                 self.bytes(&object.row(CellId::ROOT).encode(FormatVersion::CELLS));
                 for part in [&object.inline, &object.target, &object.access_acl, &object.default_acl] {
                     self.option(part.as_deref(), Self::bytes);
@@ -182,7 +183,7 @@ impl Reader<'_> {
     }
 
     pub(crate) fn record(&mut self) -> Result<Record, CodecError> {
-        let before = self.0.len();
+        let unread_before = self.0.len();
         let kind = self.u8()?;
         let object = self.object()?;
         let record = match kind {
@@ -203,6 +204,7 @@ impl Reader<'_> {
                 end: self.time()?,
                 left_s: self.narrow()?,
             })),
+            // These two kinds concern no single object, and always carry the id of the root.
             KNOWN if object == ObjectId::ROOT => Record::Known(self.vector()?),
             ENTRY if object == ObjectId::ROOT => Record::Entry(Box::new(EntryRecord {
                 key: self.path_key()?,
@@ -211,7 +213,7 @@ impl Reader<'_> {
             })),
             _ => return Err(CodecError::Value("record")),
         };
-        require(before - self.0.len() < RECORD_BYTES_MAX, "record size")?;
+        require(unread_before - self.0.len() < RECORD_BYTES_MAX, "record size")?;
         Ok(record)
     }
 

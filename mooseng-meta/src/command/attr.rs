@@ -150,6 +150,7 @@ impl AttrCommand {
     }
 
     pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        // A change of permissions is noted in the history, for which the object's previous row is needed.
         let before = self.sets_permissions().then(|| tables.inode(self.inode())).flatten();
         let reply = self.change(tables, stamp)?;
         if let Some(before) = before
@@ -208,12 +209,14 @@ impl AttrCommand {
                 let row = view.need(*inode)?;
                 let checked =
                     view.apply_rule(*inode, &row, |actor, attr, acl| actor.check_set_attr(attr, acl, change));
+                // Without squash the session may act as root, so no rule applies and `checked` is `None`.
                 let Some(change) = checked.transpose()? else { return unchanged(Ok(())) };
                 let before = match change.size {
                     Some(_) => view.dropping_privileges(*inode),
                     None => Vec::new(),
                 };
-                // A mode that comes with a truncation must not bring the dropped bits back.
+                // A truncation drops the file's set-ID bits. A mode in the same change must not bring back those that
+                // confer an identity which the session lacks.
                 let foreign = view.apply_rule(*inode, &row, |actor, attr, _| actor.foreign_set_id_bits(attr));
                 let dropped = if change.size.is_some() { foreign.unwrap_or(0) } else { 0 };
                 let change = SetAttr { mode: change.mode.map(|mode| mode & !dropped), ..change };
@@ -231,6 +234,7 @@ impl AttrCommand {
                 let kind = if value.is_empty() { None } else { Some(*kind) };
                 Ok(view.setting_acl(*inode, kind))
             }
+            // Only root may change the restrictions, so under squash the owner may only set those that the object has.
             Self::SetFlags { inode, flags } => unchanged(view.check_rule(*inode, |actor, attr, _| {
                 let is_unchanged = flags.restrictions() == attr.flags().restrictions();
                 if is_unchanged && actor.has_uid(attr.uid) { Ok(()) } else { Err(FsError::NotPermitted) }

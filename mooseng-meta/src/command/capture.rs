@@ -1,4 +1,6 @@
-//! Runs a client's command in a shared cell: checks the restrictions first, and updates the map afterwards.
+//! Runs a client's command in a shared cell, which is one member of a shared directory. The restrictions of shared
+//! directories are checked first. A journal then *captures* what the command changes, and those changes are recorded in
+//! the map of paths that the members exchange.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use mooseng_types::{FsError, TimeNs};
@@ -14,6 +16,8 @@ impl Command {
     /// Executes the command in a shared cell.
     pub(super) fn run_captured(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         let journal = self.new_journal();
+        // Nothing is captured here if the command needs no journal, or if it runs inside another command whose journal
+        // is open already.
         if matches!(journal, Journal::Off) || !matches!(tables.journal, Journal::Off) {
             return self.dispatch(tables, stamp);
         }
@@ -26,7 +30,8 @@ impl Command {
 
         let attr = match &mut result {
             Ok(Reply::Grant(grant)) => {
-                // The holder overwrites committed bytes in place, and may never commit.
+                // The holder overwrites committed bytes in place and may never commit, so the grant itself counts as an
+                // edit.
                 if tables.chunk(grant.chunk).is_some_and(|row| !row.is_uncommitted()) {
                     shared::record_edit(tables, grant.attr.inode);
                 }
@@ -36,7 +41,7 @@ impl Command {
             Ok(_) | Err(_) => return result,
         };
         if attr.nlink == 0 {
-            // The file may have been linked back.
+            // Recording an edit may have given an unlinked file a name again, after the reply was built.
             attr.nlink = tables.inode(attr.inode).map_or(0, |row| row.nlink);
         }
         result

@@ -1,4 +1,6 @@
 //! The commands that support confined sessions, and the running of those sessions' own commands.
+//!
+//! A confined session belongs to a client of an export, and may see and change only what that export permits.
 
 use mooseng_types::{FileName, FsError, InodeId, SessionId, TimeNs};
 
@@ -22,7 +24,8 @@ pub enum ConfineCommand {
         /// Its confinement. One of an earlier generation than the current one is ignored.
         confinement: Confinement,
     },
-    /// Records the directory of objects whose inodes do not.
+    /// Records the directory of objects whose inode rows do not name it, so that they can be found to be inside an
+    /// export.
     RecordLinks {
         /// The directory.
         directory: InodeId,
@@ -73,6 +76,7 @@ impl Command {
     /// Executes the command, within the confinement of the requesting session if it has one. Nothing changes if it returns
     /// `Err`, except that a squashed writer's file may have lost its privileges.
     pub(crate) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        // For the history, a new name is a creation unless the command is one of these.
         tables.note_command(match self {
             Self::Name(NameCommand::Link { .. }) => Some(Action::Link),
             Self::Trash(TrashCommand::Restore { .. }) => Some(Action::Restore),

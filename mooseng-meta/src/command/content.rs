@@ -269,7 +269,10 @@ impl ContentCommand {
             | Self::CommitPacked { inode, .. }
             | Self::WriteInline { inode, .. } => *inode,
             Self::Fallocate(fallocate) => fallocate.inode,
-            Self::Share(share) => view.check_read(share.from.0).map(|()| share.to.0)?,
+            Self::Share(ShareChunks { from: (source, _), to: (target, _), .. }) => {
+                view.check_read(*source)?;
+                *target
+            }
         };
         view.check_write(inode)?;
         Ok(Admission { before: view.dropping_privileges(inode), ..Admission::default() })
@@ -465,6 +468,7 @@ fn committed(r: &mut Reader<'_>, tag: u8) -> Result<CommittedChunk, CodecError> 
     let index = r.index()?;
     let chunk = r.chunk()?;
     let version = r.version()?;
+    // Bit 0 is `release` and bit 1 is `opens_tail`. No other bit may be set.
     let flags = Some(r.u8()?).filter(|flags| *flags < 4).ok_or(CodecError::Value("flags"))?;
     Ok(CommittedChunk {
         index,

@@ -71,7 +71,8 @@ impl DeferredChange {
         if ctime <= self.timestamp || tables.format_version < FormatVersion::INTEGRITY {
             return Ok(reply);
         }
-        // A later change, such as a rename, has overtaken this one.
+        // A later change, such as a rename, was applied before this one. Its `ctime` is restored, so that the time does
+        // not go back.
         let row = InodeRow { ctime, ..tables.need(file)? };
         tables.put_inode(file, &row);
         Ok(if matches!(reply, Reply::Attr(_)) { Reply::Attr(row.attr(file)) } else { reply })

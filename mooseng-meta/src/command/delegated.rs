@@ -77,10 +77,13 @@ impl DelegatedOp {
     }
 
     pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
+        // The operation may be a resend that has been applied already, so the present entries decide what is left to
+        // do.
         let target_of =
             |dir, name| tables.dentry(lost_found::resolve(tables, dir), name).map(|existing| existing.inode);
         match &*self.change {
             Command::Name(change) => match change {
+                // The object was already created.
                 NameCommand::Create { parent, name, .. } if target_of(*parent, name) == Some(self.inode) => {
                     Ok(Reply::Attr(tables.need(self.inode)?.attr(self.inode)))
                 }
@@ -91,11 +94,13 @@ impl DelegatedOp {
                 {
                     Ok(Reply::Done)
                 }
+                // The entry was already moved.
                 NameCommand::Rename { new_parent, new_name, .. }
                     if target_of(*new_parent, new_name) == Some(self.inode) =>
                 {
                     Ok(Reply::Done)
                 }
+                // One of the two names has changed since the client made the rename.
                 NameCommand::Rename { parent, name, new_parent, new_name, .. }
                     if target_of(*parent, name) != Some(self.inode)
                         || target_of(*new_parent, new_name) != self.replaced =>
@@ -109,7 +114,8 @@ impl DelegatedOp {
                 if row.ctime <= self.timestamp {
                     return change.run(tables, self.timestamp);
                 }
-                // Another client has changed the inode since. Its times supersede ours; a mode or owner that is dropped must be reported.
+                // Another client has changed the inode since, so this change of attributes is dropped. That is harmless
+                // for times, which the newer ones supersede, but a dropped mode or owner must be reported.
                 let attr = row.attr(self.inode);
                 let access = |attr: Attributes| (attr.mode, attr.uid, attr.gid);
                 let is_dropped = matches!(change, Command::Attr(AttrCommand::SetAttr { change, .. })

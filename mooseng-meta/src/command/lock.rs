@@ -10,7 +10,8 @@ use crate::op::view::View;
 use crate::reply::Reply;
 use crate::tables::Tables;
 
-/// Whether the requesting session may lock a file exclusively. A resent create succeeds without that permission.
+/// Whether the requesting session may lock a file exclusively. The success of a create does not prove that, because a
+/// resent one succeeds without this permission.
 fn may_lock(tables: &Tables, inode: InodeId) -> bool {
     tables.context.confined.is_none_or(|(session, confinement)| {
         View::new(tables, confinement, Some(session)).check_lock_mode(inode, LockMode::Exclusive).is_ok()
@@ -131,7 +132,8 @@ impl LockCommand {
                     only => std::slice::from_ref(only),
                 };
                 for created in positions.iter().filter_map(|at| responses.get(usize::from(*at))) {
-                    // A delegated create that is resent may find the file locked. A later lock request then says so.
+                    // A delegated create that is resent may find the file locked. Its locks are then not delegated, and
+                    // the client learns that from a later lock request.
                     if let Reply::Attr(attr) = created
                         && attr.kind == FileKind::File
                         && tables.locks.file(attr.inode).is_none()

@@ -17,8 +17,8 @@ pub enum MemberCommand {
     Evict(CellId),
     /// Asks the mounts to flush, for this attempt at removal. [`RoleCommand::Freeze`](super::RoleCommand) follows.
     Leave(u64),
-    /// Ends this attempt at removal. A read-only cell is sealed if a peer has all its changes; any other accepts
-    /// writes again.
+    /// Ends this attempt at removal. A read-only cell is sealed if a peer has all its changes; otherwise the cell
+    /// accepts writes again.
     Answer(u64),
     /// Accepts writes again without answering, unless the cell is sealed.
     Stay,

@@ -1,4 +1,7 @@
 //! Commands that maintain the map of a shared directory.
+//!
+//! The map has an entry with the versions of each path, and is what the members exchange. To *materialize* a path is to
+//! give its inodes the names that its entry implies.
 
 use mooseng_types::{FormatVersion, FsError};
 
@@ -54,6 +57,7 @@ impl MergeCommand {
             return Err(FsError::Invalid);
         }
         match self {
+            // The map lags behind the rename of a directory until `MovePaths` has finished, so all paths are skipped.
             Self::Materialize { .. } if tables.path_table().is_moving_paths() => {}
             Self::Materialize { paths } => paths.iter().for_each(|key| tree::materialize(tables, key)),
             Self::Collect { stable, paths } => {

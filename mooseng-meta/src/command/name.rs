@@ -192,8 +192,8 @@ impl NameCommand {
             Self::RemoveAs { change, .. } => change.each_object(with),
             Self::Replace(replace) => {
                 with(replace.parent);
-                if let Some(new) = &replace.new {
-                    with(new.0);
+                if let Some((inode, ..)) = &replace.new {
+                    with(*inode);
                 }
             }
             Self::Resolve(resolution) => {
@@ -266,7 +266,8 @@ impl NameCommand {
                 if let Some(inode) = reserved
                     && *parent == InodeId::LOST_AND_FOUND
                 {
-                    // A refused command must not create the directory.
+                    // The next step may create `lost+found`, and a refused command must change nothing, so the
+                    // reservation is checked first.
                     reserve::reservation_of(tables, inode)?;
                 }
                 let parent = create::lost_found::resolve_or_create(tables, stamp, *parent)?;
@@ -284,6 +285,8 @@ impl NameCommand {
             }
             Self::Rename { parent, name, new_parent, new_name, mode } => {
                 let old = Place { dir: lost_found::resolve(tables, *parent), name };
+                // The next step may create `lost+found`, and a refused command must change nothing, so the source is
+                // checked first.
                 if *new_parent == InodeId::LOST_AND_FOUND {
                     let moved = tables.dentry(old.dir, name).ok_or(FsError::NotFound)?;
                     (tables.need(old.dir)?.flags | tables.need(moved.inode)?.flags).check_unrestricted()?;
@@ -357,7 +360,9 @@ impl NameCommand {
                 view.check_entries(*parent)?
             }
             Self::Link { inode, new_parent, .. } => {
-                // A file whose remaining names are outside does not come back.
+                // A file whose remaining names are all outside the export must not be linked back into it. So a file
+                // that has names must be visible to a view without the session, whatever the session itself may still
+                // access.
                 if view.need(*inode)?.nlink > 0 {
                     View::new(view.tables, view.confinement, None).need(*inode)?;
                 }
@@ -387,6 +392,8 @@ impl NameCommand {
         Ok(self.squashed(view))
     }
 
+    /// Returns the command with the ids that the session may not use replaced by the export's anonymous ones. Returns
+    /// `None` if the export does not squash, or if the command creates no object.
     fn squashed(&self, view: &View<'_>) -> Option<Self> {
         let actor = view.confinement.actor()?;
         let mut command = self.clone();
@@ -406,7 +413,8 @@ impl NameCommand {
         };
         *uid = if actor.has_uid(*uid) { *uid } else { view.confinement.anon_uid };
         *gid = if actor.has_gid(*gid) { *gid } else { view.confinement.anon_gid };
-        // A directory may pass on a foreign group, and so may `lost+found`, which has no row under its alias.
+        // A new file must not be set-group-ID for a group that the session lacks. It may inherit such a group from a
+        // set-group-ID directory, or from `lost+found`, whose alias has no row to check.
         let has_own_group =
             view.tables.inode(parent).is_some_and(|dir| dir.mode & SET_GID == 0 || actor.has_gid(dir.gid));
         if let Some(mode) = mode
@@ -419,7 +427,7 @@ impl NameCommand {
 
     pub(super) fn is_refusable_growth(&self, tables: &Tables) -> bool {
         match self {
-            // An existing name gives `EEXIST`, on which `mkdir -p` and `O_CREAT` rely.
+            // An existing name must give `EEXIST` and not `ENOSPC`, because `mkdir -p` and `O_CREAT` rely on that.
             Self::Create { parent, name, .. } | Self::Link { new_parent: parent, new_name: name, .. } => {
                 *parent != InodeId::LOST_AND_FOUND && tables.dentry(*parent, name).is_none()
             }

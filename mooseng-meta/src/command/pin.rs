@@ -1,4 +1,8 @@
 //! Commands on the chunks that snapshots pin.
+//!
+//! A snapshot for a replication round *pins* each extent (the data at one chunk index of a file) until its subscriber
+//! has fetched it. A *clone* is a chunk outside any file into which pinned bytes are copied, so that a writer can
+//! change the original. `op::pin` describes when one is needed.
 
 use mooseng_types::{ChunkId, FsError, ServerId};
 
@@ -52,6 +56,7 @@ pub(super) fn extent(r: &mut Reader<'_>) -> Result<ExtentId, CodecError> {
     Ok((r.inode()?, r.index()?))
 }
 
+/// Reads a goal, which is stored as a chunk index. Only its canonical index is accepted.
 fn goal(r: &mut Reader<'_>) -> Result<DetachedGoal, CodecError> {
     let index = r.index()?;
     Some(DetachedGoal::from_index(index))

@@ -40,7 +40,8 @@ impl QuotaCommand {
         }
     }
 
-    /// A confined session gets credit only for accounts that it could fill.
+    /// Checks the command for a confined session. It gets credit only for an account that it could charge: a directory
+    /// quota around the inode, the inode's owner or group, or an id that the session may use.
     pub(super) fn admit(&self, view: &View<'_>) -> Result<(), FsError> {
         let is_permitted = match *self {
             Self::Set(..) => false,
@@ -106,7 +107,8 @@ impl QuotaCommand {
     }
 }
 
-/// A request without such bytes has only one encoding, which omits the field.
+/// Reads the unlinked bytes of a request. Refuses 0, because a request without such bytes has only one encoding, which
+/// omits the field.
 fn unlinked_bytes(r: &mut Reader<'_>) -> Result<u64, CodecError> {
     Some(r.var()?).filter(|bytes| *bytes > 0).ok_or(CodecError::Value("unlinked bytes"))
 }

@@ -12,13 +12,14 @@ use crate::role::RoleStage;
 use crate::tables::Tables;
 
 impl Command {
-    /// Returns the result of a command that would change an object of a snapshot.
+    /// Returns the result of a command that would change an object of a snapshot, or `None` if it changes no such
+    /// object and runs as usual.
     pub(super) fn result_in_snapshot(&self, tables: &Tables) -> Option<Result<Reply, FsError>> {
         let trees = &tables.rows.trees;
         if trees.snapshots.is_empty() {
             return None;
         }
-        let mut is_shown = false;
+        let mut is_in_snapshot = false;
         match self {
             Self::Attr(AttrCommand::SetAccessTime { inode, .. }) => {
                 return trees.shows(*inode).then_some(Ok(Reply::Done));
@@ -26,7 +27,7 @@ impl Command {
             // The changes inside these are checked when they run.
             Self::Batch(_) | Self::Lock(_) => {}
             Self::Class(ClassCommand::Set { inodes, .. }) => {
-                is_shown = inodes.iter().any(|inode| trees.shows(*inode))
+                is_in_snapshot = inodes.iter().any(|inode| trees.shows(*inode))
             }
             Self::Name(_)
             | Self::Attr(_)
@@ -34,9 +35,9 @@ impl Command {
             | Self::Late(_)
             | Self::Own(_)
             | Self::Trash(TrashCommand::Restore { .. })
-            | exempt_commands!() => self.each_object(&mut |inode| is_shown |= trees.shows(inode)),
+            | exempt_commands!() => self.each_object(&mut |inode| is_in_snapshot |= trees.shows(inode)),
         }
-        is_shown.then_some(Err(FsError::ReadOnly))
+        is_in_snapshot.then_some(Err(FsError::ReadOnly))
     }
 
     /// Returns the result in a read-only cell, or `None` if the command runs there as usual.
@@ -49,7 +50,8 @@ impl Command {
             Self::Name(NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }) => {
                 is_local_entry(tables, *parent, name)
             }
-            // The switch may be aborted. Otherwise the mount fences the holder.
+            // A frozen cell is handing the role of primary to another. It still accepts locks, because the handover may
+            // be aborted. If the handover completes, the mount fences their holder.
             Self::Lock(_)
                 if tables.role.stage == RoleStage::Frozen
                     && tables.format_version >= FormatVersion::RESILIENCE =>
@@ -81,6 +83,8 @@ impl Command {
     }
 }
 
+/// Whether an entry is a local-only directory or is in one. Such a directory has the files of a former primary that its
+/// successor never received, and users may remove those even from a read-only cell.
 fn is_local_entry(tables: &Tables, parent: InodeId, name: &FileName) -> bool {
     let parent = lost_found::resolve(tables, parent);
     local::is_local(tables, parent)

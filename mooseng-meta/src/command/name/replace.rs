@@ -18,7 +18,8 @@ use crate::tables::Tables;
 pub struct Replacement {
     pub parent: InodeId,
     pub name: FileName,
-    /// The inode and the content version at the name, both 0 for none. Any others give `EEXIST`.
+    /// The precondition: the inode at the name and its content version, or both 0 if the name must not exist. Any
+    /// others give `EEXIST`. `None` sets no precondition.
     pub expected: Option<(InodeId, u64)>,
     /// The file, and the name and value of its first `user.` attribute. `None` only removes the name.
     pub new: Option<(InodeId, Bytes, Bytes)>,

@@ -76,6 +76,7 @@ impl ChunkRow {
     /// Encodes the row for a cluster at this format version. Format versions that predate layouts have only copies; a stripe still
     /// uses the later format, because the first cannot represent it. Only patches use the patch format.
     pub(crate) fn encode(&self, format_version: FormatVersion) -> Vec<u8> {
+        // `plain` has the servers if the row uses the first format, which stores a list of servers instead of a layout.
         let plain = match &self.layout {
             _ if !self.holes.is_empty() => None,
             Layout::Copies(servers) if format_version < FormatVersion::IDENTITY && self.below.is_none() => {
@@ -132,6 +133,7 @@ impl RowValue for ChunkRow {
             valid_length: r.narrow()?,
             differs: r.bool()?,
             holes: if format == SPARSE { r.ranges()? } else { ByteRanges::new() },
+            // A row in the sparse format has a flag for whether it is a patch.
             below: match format == PATCH || (format == SPARSE && r.bool()?) {
                 true => Some(PatchBase { chunk: r.chunk()?, patched: r.ranges()? }),
                 false => None,

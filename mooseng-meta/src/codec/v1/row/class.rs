@@ -72,6 +72,7 @@ impl Writer {
 impl Reader<'_> {
     fn goal(&mut self) -> Result<Goal, CodecError> {
         let text = self.text()?;
+        // Only the canonical text is accepted.
         let goal = text.parse::<Goal>().ok().filter(|goal| goal.to_string() == text);
         goal.ok_or(CodecError::Value("goal"))
     }

@@ -9,7 +9,7 @@ use crate::mirror::{InboundPhase, InboundRound, Omitted, Pass, Source, SourceCut
 const PHASES: [InboundPhase; 4] =
     [InboundPhase::Staging, InboundPhase::Staged, InboundPhase::Installing, InboundPhase::Discarding];
 
-/// Set in the byte of a flag if the counts of omitted files follow it.
+/// Set in the flags that `gaps` writes if the counts of omitted files follow them. Bit 0 is the caller's boolean.
 const HAS_OMITTED: u8 = 2;
 
 impl Writer {
@@ -35,6 +35,8 @@ impl Writer {
         self.gaps(round.has_conflict, round.omitted);
     }
 
+    /// Writes what a round has left out: whether it has skipped files, and the counts of omitted files if there are
+    /// any.
     fn gaps(&mut self, has_skipped: bool, omitted: Omitted) {
         self.u8(u8::from(has_skipped) | if omitted.any() { HAS_OMITTED } else { 0 });
         if omitted.any() {
@@ -64,6 +66,7 @@ impl Reader<'_> {
         Ok(InboundRound { cut, base, phase, position, pass, resume, has_conflict, omitted })
     }
 
+    /// Reverses `Writer::gaps`. Refuses unknown flags, and counts that are present but all zero.
     fn gaps(&mut self) -> Result<(bool, Omitted), CodecError> {
         let flags = self.u8()?;
         let omitted = match flags & !1 {

@@ -7,6 +7,7 @@ use crate::codec::v1::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::snapshot::{Image, Snapshot, SnapshotId, SnapshotPhase, Snapshots, Subscriber};
 
+/// All phases; the position is the encoding.
 const PHASES: [SnapshotPhase; 3] = [SnapshotPhase::Open, SnapshotPhase::Base, SnapshotPhase::Released];
 
 impl Snapshots {

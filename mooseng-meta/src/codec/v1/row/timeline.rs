@@ -70,7 +70,8 @@ impl Mark {
         w.finish()
     }
 
-    /// Decodes a mark, and refuses counters that a rollback could not exceed.
+    /// Decodes a mark. A rollback must continue above the mark's counters, so counters that are too high for that are
+    /// refused.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
         let timeline = r.var()?;

@@ -1,4 +1,4 @@
-//! The rows of table `V`.
+//! Encoding of the rows of table `V`, which holds the snapshots of trees.
 
 use bytes::Bytes;
 use mooseng_types::ClassId;

@@ -1,4 +1,4 @@
-//! The rows of table `U`.
+//! Encoding of the rows of table `U`, which holds the totals of directories.
 
 use bytes::Bytes;
 use mooseng_types::ClassId;
@@ -8,7 +8,8 @@ use crate::codec::v1::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::usage::{Backfill, Usage};
 
-/// Writes the low and the high half of the zigzag form.
+/// Writes a signed total as the low and the high half of its zigzag form. That form has the sign in its lowest bit, so
+/// that small negative totals stay short.
 fn write_total(w: &mut Writer, total: i128) {
     let zigzag = ((total << 1) ^ (total >> 127)).cast_unsigned();
     w.var(zigzag as u64);
