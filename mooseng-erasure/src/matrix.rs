@@ -51,10 +51,13 @@ impl Matrix {
     /// Returns the inverse of a square matrix, or `None` if it is singular.
     pub(crate) fn inverted(&self) -> Option<Self> {
         let size = self.columns;
+        // Gauss–Jordan elimination: the row operations that turn `left` into the identity turn `right` into the
+        // inverse. `right` begins as the identity, which is a generator without parity rows.
         let mut left = self.clone();
         let mut right = Self::generator(size, 0);
         for column in 0..size {
             let pivot = (column..size).find(|row| left.row(*row)[column] != 0)?;
+            // Swap the pivot row into place, and scale it so that its entry in this column is 1.
             let scale = invert(left.row(pivot)[column]);
             for matrix in [&mut left, &mut right] {
                 let one = matrix.row(pivot).to_vec();
@@ -65,6 +68,7 @@ impl Matrix {
                     *place = value;
                 }
             }
+            // Clear this column in all other rows. In GF(2⁸), adding is the same as subtracting.
             for row in (0..size).filter(|row| *row != column) {
                 let factor = left.row(row)[column];
                 for matrix in [&mut left, &mut right] {

@@ -2,8 +2,8 @@
 
 use mooseng_types::tuning::CACHE_BYTES_MIN;
 
-/// By default, the cache may take the machine's memory divided by this. The rest is for the kernel's copy of
-/// the stores, and to other daemons, which may include further masters.
+/// By default, the cache may take the machine's memory divided by this. The rest is for the kernel's page cache of the
+/// stores, and for other daemons, which may include further masters.
 const MEMORY_DIVISOR: u64 = 32;
 /// The limits of that default. The upper one holds the rows of six million files.
 const DEFAULT_BYTES_MIN: u64 = 32 << 20;
@@ -86,6 +86,7 @@ impl Table {
     /// Returns the table's share, in bytes, of a cache of this size.
     #[must_use]
     pub fn share(self, capacity_bytes: u64) -> u64 {
+        // This is `capacity_bytes * percent / 100`, split so that the product cannot overflow.
         capacity_bytes / 100 * self.share_percent() + capacity_bytes % 100 * self.share_percent() / 100
     }
 }

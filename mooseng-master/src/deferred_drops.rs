@@ -19,6 +19,7 @@ impl fmt::Debug for DeferredDrops {
 impl DeferredDrops {
     /// Takes over a table. A small one is freed at once.
     pub(crate) fn add(&mut self, mut pieces: impl Iterator<Item = ()> + Send + Sync + 'static) {
+        // Advancing the iterator frees the pieces that it passes.
         if pieces.nth(PIECES_PER_TICK).is_some() {
             self.0.push_back(Box::new(pieces));
         }
@@ -26,7 +27,9 @@ impl DeferredDrops {
 
     /// Frees some pieces of the oldest table.
     pub(crate) fn tick(&mut self) {
-        if self.0.front_mut().is_some_and(|pieces| pieces.nth(PIECES_PER_TICK).is_none()) {
+        let Some(pieces) = self.0.front_mut() else { return };
+        let is_freed = pieces.nth(PIECES_PER_TICK).is_none();
+        if is_freed {
             self.0.pop_front();
         }
     }

@@ -138,11 +138,13 @@ pub struct Group {
     entropy: Arc<dyn Entropy>,
     /// Commands that wait for the log to be idle, so that all that arrive during a sync share the next one.
     queued: Vec<Proposal>,
-    /// Pending proposals by log index. The term shows whether the entry applied at that index is the proposed one.
+    /// The term and ticket of each pending proposal, by log index. The term shows whether the entry applied at that
+    /// index is the proposed one.
     waiting: BTreeMap<u64, (u64, Option<Ticket>)>,
     committed: Committed,
     effects: Vec<Effect>,
     events: Vec<Event>,
+    /// The term in which this master leads, as last reported to the service; `None` if it does not lead.
     led_term: Option<u64>,
     leaderless: Leaderless,
     flushing: Flushing,
@@ -174,6 +176,7 @@ impl Group {
     ) -> Self {
         let applied = state.applied_index();
         let purged = recovered.purged.0;
+        // The store is empty, and the log's first entries are purged, so the state cannot be replayed from the log.
         let is_storeless = applied == 0 && purged > 0;
         let members = if is_storeless {
             Membership::default()
@@ -233,9 +236,11 @@ impl Group {
         if !self.is_superseded() {
             self.node.tick(now.mono);
         }
+        // A master that is in no group cannot expect a leader, so it does not count as leaderless.
         let has_leader = self.is_outside() || self.node.leader().is_some();
         self.leaderless.check(&self.node, has_leader, now.mono);
-        if self.membership_handler().poll(now.mono) {
+        let must_bootstrap = self.membership_handler().poll(now.mono);
+        if must_bootstrap {
             self.bootstrap(now.mono);
         }
         self.address_handler().poll(now.mono);
@@ -260,6 +265,7 @@ impl Group {
             self.regional.manager.receive(now, *probe);
         }
         self.node.set_all_have(batch.all_have);
+        // Further entries would only pile up in memory. The leader sends the dropped ones again.
         if self.storage().is_saturated() {
             batch.messages.retain(|message| message.entries.is_empty());
         }
@@ -278,7 +284,8 @@ impl Group {
     /// Reports that the connection to another master broke.
     pub fn peer_lost(&mut self, now: Duration, peer: MasterId) {
         self.node.peer_lost(now, peer);
-        if self.routes.disconnected(peer.number()) && !self.membership.join_requests.is_empty() {
+        let had_link = self.routes.disconnected(peer.number());
+        if had_link && !self.membership.join_requests.is_empty() {
             self.effects.push(Effect::Relink);
         }
     }
@@ -437,7 +444,8 @@ impl Group {
         &self.membership
     }
 
-    /// Whether this master leads. A leader that the others have continued without does not.
+    /// Whether this master leads. One that has been removed from the group does not, even if its Raft role is still
+    /// that of a leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.node.role() == Role::Leader && !self.membership.removed

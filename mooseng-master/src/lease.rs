@@ -7,9 +7,10 @@
 //! caches, writes back its buffered changes and acknowledges. A change recalls the cache right of the other sessions, and
 //! its *reply* waits. Any access recalls another session's buffer right, and the *request* waits.
 //!
-//! Leases last [`TERM`] after the client sent its last successful resume, by its clock, and a little longer by the
-//! leader's. So no client reads replaced state after the reply to a change. A new leader does not know the leases that its
-//! predecessor granted. It waits until every session has reported holding none of them, or until they expire.
+//! A client renews its leases with each *resume*, the keep-alive request of its session. Leases last [`TERM`] after the
+//! client sent its last successful resume, by its clock, and a little longer by the leader's. So no client reads
+//! replaced state after the reply to a change. A new leader does not know the leases that its predecessor granted. It
+//! waits until every session has reported holding none of them, or until they expire.
 //!
 //! - `table`: the [`LeaseTable`] of a cell and the lease epochs of its sessions; `holder` and `delegations`: its entries.
 //! - `grant`: the conditions and terms of each right; `backoff`: pauses for contended inodes.

@@ -1,7 +1,7 @@
 //! What the leader remembers of recent changes and requests, for S3 gateways (docs/design/s3.md) and for monitoring.
 //! Pure.
 //!
-//! Nothing here is replicated. A reader learns when something has been forgotten.
+//! Nothing here is replicated, and old records are dropped. A reader is notified when it may have missed some.
 
 mod growth;
 mod load;
@@ -28,6 +28,7 @@ impl Recent {
     /// Records an applied entry.
     pub(crate) fn record(&mut self, command: &Command, reply: &Reply, touched: &ChangeSet) {
         self.names.record(&touched.names);
+        // `again` marks a repeated request, which got its stored reply and changed nothing.
         if let (Command::Content(ContentCommand::CommitWrite { chunks, .. }), Reply::Attr(attr)) =
             (command, reply)
             && !touched.again

@@ -103,7 +103,7 @@ const FIRST_CONNECTION: usize = 2;
 const EVENTS_MAX: usize = 1024;
 /// The size of one socket read.
 const SCRATCH: usize = 64 << 10;
-/// The full log segments kept in addition to those for lagging masters.
+/// The number of full log segments that are kept in addition to those for lagging masters.
 const FULL_SPARE: usize = 4;
 /// How long a stopping master waits for a new leader and for its stores.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
@@ -140,6 +140,7 @@ pub struct Server {
     cache: RowCache,
     /// When the cache size setting was last checked.
     cache_checked: Duration,
+    /// The cache warm-up files of the stores.
     hot: Hot,
     /// Dropping this stops the cache warm-up thread.
     _warm_up: SyncSender<()>,

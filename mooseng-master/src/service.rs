@@ -249,6 +249,7 @@ impl Service {
         for cell in self.cells.iter_mut() {
             cell.sessions.remember_peer(conn, self.cluster.versions.address(conn), credential.as_ref());
             cell.sessions.disconnected(conn, now);
+            // Remove the connection's parked requests both from this queue and from the pending proposals.
             cell.parked.retain(|ticket| !self.pending.remove_if_from(ticket, conn));
             cell.waiters.disconnected(conn);
             cell.follower_reads.disconnected(conn);

@@ -21,6 +21,7 @@ pub struct Archive<R> {
     cells_done: usize,
     /// The number of the next page.
     number: u64,
+    /// The last key read in the current cell. A cell's keys must ascend.
     last_key: Bytes,
 }
 
@@ -48,6 +49,7 @@ impl<R: Read> Archive<R> {
     pub fn verify(&mut self) -> Result<u64, ArchiveError> {
         let mut inodes = 0;
         while let Some(page) = self.next_page()? {
+            // The key of an inode's row begins with `i`.
             inodes += page.rows.iter().filter(|(key, _)| key.starts_with(b"i")).count() as u64;
         }
         Ok(inodes)
@@ -74,6 +76,7 @@ impl<R: Read> Archive<R> {
         Ok(Some(Page { cell, rows, is_last: page.last }))
     }
 
+    /// Decompresses and splits a page's rows. Returns `None` if they are malformed, out of order or too long.
     fn rows(&mut self, compressed: &[u8]) -> Option<Vec<(Bytes, Bytes)>> {
         let mut plain = Vec::new();
         let length = DeflateDecoder::new(compressed).take(BODY_MAX as u64).read_to_end(&mut plain).ok()?;
@@ -84,6 +87,7 @@ impl<R: Read> Archive<R> {
             self.last_key = key.clone();
             rows.push((key, part(&mut plain, VALUE_MAX)?));
         }
+        // Output that has reached the limit may have been cut off by `take`.
         (length < BODY_MAX).then_some(rows)
     }
 }

@@ -35,8 +35,10 @@ pub fn collect(
     now: TimeNs,
     sink: &mut impl Sink,
 ) -> anyhow::Result<pb::StoredBackup> {
+    // The id is the Unix time in seconds, followed by 24 random bits.
     let id = format!("{:010}-{:06x}", now.timespec().0, SystemEntropy.next_u64() >> 40);
     let mut backup = pb::StoredBackup { id, ..Default::default() };
+    // The root cell's first reply carries the header, which lists the masters and all cells, the root cell first.
     copy_cell(nodes, masters, CellId::ROOT, &mut backup, sink)?;
     let header = read_header(&mut &backup.header[..], None).context("check the leader's reply")?;
     let masters: Vec<String> = header.masters.into_iter().map(|master| master.address).collect();
@@ -75,14 +77,16 @@ fn copy_cell(
         if page.last {
             return Ok(());
         }
-        // Only this master has the view, and it keeps that if it loses the leadership.
+        // The remaining pages come from the view of the store that this master took for the first one. It keeps that
+        // view even if it loses the leadership, so ask no other master.
         masters = vec![master];
         request.number += 1;
         request.from = reply.next;
     }
 }
 
-/// Takes the snapshot that keeps a backup's files, and retains this many of its kind.
+/// Takes a snapshot of the cell's tree, which keeps the files that the backup refers to. The masters retain
+/// `backups_kept` snapshots of backups.
 pub(super) fn keep_files(
     nodes: &impl Nodes,
     masters: &[String],
@@ -108,7 +112,7 @@ pub(super) fn keep_files(
     }
 }
 
-/// Returns a leader's reply, and its address.
+/// Asks the masters in turn, and follows their redirections. Returns the leader's address and its reply.
 fn fetch<R: mooseng_protocol::rpc::Rpc>(
     nodes: &impl Nodes,
     masters: &[String],
@@ -116,7 +120,7 @@ fn fetch<R: mooseng_protocol::rpc::Rpc>(
     request: &R,
 ) -> anyhow::Result<(String, R::Reply)> {
     let clock = SystemClock::default();
-    let mut last = String::new();
+    let mut last_error = String::new();
     let ask = |master: String| (nodes.request(Node::Master(&master, cell), request), master);
     while clock.monotonic() < RETRY_MAX {
         for master in masters {
@@ -126,11 +130,11 @@ fn fetch<R: mooseng_protocol::rpc::Rpc>(
             };
             match reply {
                 Ok(reply) => return Ok((master, reply)),
-                Err(error) if error.is_retryable() => last = describe(&master, error),
+                Err(error) if error.is_retryable() => last_error = describe(&master, error),
                 Err(error) => bail!(describe(&master, error)),
             }
         }
         clock.sleep(RETRY_PAUSE);
     }
-    Err(anyhow!("no leader replies ({last}): check that a majority of its masters is running"))
+    Err(anyhow!("no leader replies ({last_error}): check that a majority of its masters is running"))
 }

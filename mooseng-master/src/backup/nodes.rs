@@ -46,6 +46,7 @@ pub struct Dialer {
 #[derive(Debug, Default)]
 struct State {
     idle: BTreeMap<(String, CellId), FrameStream>,
+    /// The sockets of all connections, idle or in use, so that `cancel` can shut them down.
     sockets: Vec<Weak<Socket>>,
     is_cancelled: bool,
 }
@@ -76,6 +77,7 @@ impl Dialer {
             opened = FrameStream::connect_while(address, &caller, CONNECT_TIMEOUT, CANCEL_POLL, &mut {
                 is_wanted
             });
+            // Only a rejection is a reason to try the next caller's credentials.
             if !matches!(opened, Err(CallError::Rejected { .. })) {
                 break;
             }
@@ -84,6 +86,7 @@ impl Dialer {
         let mut state = self.state.lock();
         state.sockets.retain(|socket| socket.strong_count() > 0);
         state.sockets.push(Arc::downgrade(stream.writer().socket()));
+        // A `cancel` during the connection attempt has not seen this socket.
         if state.is_cancelled { Err(cancelled()) } else { Ok(stream) }
     }
 }

@@ -1,4 +1,4 @@
-//! Encodes a view of a cell's store as the records of an archive.
+//! Encodes a view of a cell's store, which is its rows at one moment, as the records of an archive.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use mooseng_types::{CellId, ClusterId, TimeNs};
 
 /// The row bytes at which a page is full.
 pub(super) const PAGE_BYTES: usize = 2 << 20;
-/// The chunkservers that a header names. Each of them knows all others.
+/// The maximum number of chunkservers that a header names. Each of them knows all others.
 pub(crate) const HEADER_SERVERS_MAX: usize = 64;
 
 /// One cell's part of a backup in progress.
@@ -34,6 +34,7 @@ impl Pages {
         request: &pb::ExportMetadataRequest,
     ) -> anyhow::Result<pb::ExportMetadataReply> {
         let page = self.build(request);
+        // The view may be revoked during the read, which invalidates the page. So this check comes last.
         anyhow::ensure!(
             !self.view.is_revoked(),
             "the master has ended this backup, because its disk is short of space or has failed a write: free some space, and repeat the backup"
@@ -45,12 +46,16 @@ impl Pages {
         let mut reply = pb::ExportMetadataReply::default();
         if request.number == 0 {
             let state = MetaState::of_view(Arc::clone(&self.view), self.cell)?;
+            // Progress counts the rows of inodes (`i`), directory entries (`d`) and chunks (`c`). The estimate assumes
+            // one entry for each inode.
             reply.objects_expected = 2 * state.totals().inodes + state.totals().chunks;
             if self.cell == CellId::ROOT {
                 reply.header = self.key.header(&self.header(&request.id, &state));
             }
         }
         let mut rows = Vec::new();
+        // The scan stops at the first row that does not fit, whose key becomes `next`. It leaves out the row `BASE`,
+        // which is local to each replica.
         self.view.scan(&request.from, &mut |key, value| {
             if rows.len() >= PAGE_BYTES {
                 reply.next = Bytes::copy_from_slice(key);
@@ -89,6 +94,7 @@ impl Pages {
             created_ns: self.created.raw(),
             format_version: root.format_version().raw().into(),
             epoch: root.membership().epoch,
+            // The root cell, 0, comes first.
             cells: [0].into_iter().chain(cells.map(|cell| cell.id.raw().into())).collect(),
             masters: masters.collect(),
             servers: self.servers.clone(),

@@ -14,9 +14,9 @@ use super::nodes::{Node, Nodes, describe};
 /// The replies of chunkservers, by address.
 #[derive(Debug, Default)]
 pub struct Survey {
-    /// What each has.
+    /// The archives that each chunkserver has listed.
     pub replies: BTreeMap<String, pb::ListBackupsReply>,
-    /// Why the others did not say.
+    /// The error of each chunkserver whose request has failed.
     pub failures: BTreeMap<String, String>,
 }
 
@@ -25,7 +25,7 @@ pub struct Survey {
 pub struct Stored {
     /// Its id.
     pub id: String,
-    /// `None` if it is damaged or foreign in all copies.
+    /// Its header; `None` if no copy has a valid one with this id.
     pub header: Option<pb::BackupHeader>,
     /// The length of its longest copy.
     pub length_bytes: u64,

@@ -1,7 +1,8 @@
 //! The first rows of the tables that the leader polls as work queues.
 //!
 //! These tables have a high turnover. A scan of the store would skip a tombstone for every row deleted since the last
-//! compaction, so each poll would cost in proportion to the finished work.
+//! compaction, so each poll would cost in proportion to the finished work. The first rows of each table, its *head*,
+//! are therefore kept in memory.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::Visit;
 
-/// The tags of trash expiry times, dead chunks and orphans.
+/// The first key bytes of the tables of trash expiry times, dead chunks and orphans.
 const TAGS: [u8; 3] = *b"ego";
 /// The maximum number of rows in the head of a queue. More are loaded once half of them are gone.
 pub(super) const ROWS_MAX: usize = 16_384;
@@ -28,6 +29,7 @@ struct Head {
 
 impl Default for Head {
     fn default() -> Self {
+        // Nothing is loaded yet: the empty key sorts first, so only the store has the rows.
         Self { rows: BTreeMap::new(), rest: Some(Vec::new()) }
     }
 }
@@ -35,6 +37,7 @@ impl Default for Head {
 impl Head {
     fn load_more(&mut self, store: &dyn MetaStore, prefix: &[u8]) {
         let Some(from) = self.rest.take() else { return };
+        // `insert` sets `rest` again when the head overflows, which ends the scan.
         store.scan(prefix, &from, &mut |key, value| {
             self.insert(key, Bytes::copy_from_slice(value));
             self.rest.is_none()

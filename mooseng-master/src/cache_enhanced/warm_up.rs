@@ -89,7 +89,8 @@ impl<S: MetaStore> CachedStore<S> {
         keys
     }
 
-    /// Prefetches rows, unless a batch is being written.
+    /// Reads those of these rows that are not cached, and returns their number. A batch that is being written could
+    /// make them stale, so nothing is read during one.
     fn fetch(&self, keys: &[&[u8]]) -> usize {
         let Some(writes) = self.writes() else { return 0 };
         let new = keys.iter().filter(|key| !self.cache.table(key).rows.contains_key(&self.wanted(key)));
@@ -105,6 +106,7 @@ fn encode(keys: &[Box<[u8]>]) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     for key in keys {
         let Ok(length) = u16::try_from(key.len()) else { continue };
+        // The 6 bytes are this key's length field and the CRC that ends the file.
         if bytes.len() + key.len() + 6 > FILE_MAX {
             break;
         }
@@ -118,9 +120,9 @@ fn encode(keys: &[Box<[u8]>]) -> Vec<u8> {
 
 /// Decodes the keys, or returns `None` if the file is damaged.
 fn decode(bytes: &[u8]) -> Option<Vec<&[u8]>> {
-    let (noted, crc) = bytes.split_last_chunk()?;
-    let mut rest = noted.strip_prefix(MAGIC)?;
-    if crc32c::crc32c(noted) != u32::from_le_bytes(*crc) {
+    let (content, crc) = bytes.split_last_chunk()?;
+    let mut rest = content.strip_prefix(MAGIC)?;
+    if crc32c::crc32c(content) != u32::from_le_bytes(*crc) {
         return None;
     }
     let mut keys = Vec::new();

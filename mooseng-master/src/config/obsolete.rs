@@ -1,5 +1,5 @@
-//! Rejects configuration keys of earlier releases that are cluster-wide settings. The error names the command that
-//! replaces each key.
+//! Rejects the configuration keys of earlier releases that have become cluster-wide settings. The error names the
+//! command that replaces each key.
 
 use mooseng_env::config::{self, ConfigError};
 use mooseng_types::time;

@@ -1,4 +1,5 @@
-//! Starts and stops the groups of the cells in the cell map. The decisions are in `policy`.
+//! Starts and stops this master's groups of the cells in the *cell map*, the root cell's replicated list of all other
+//! cells. A *replica* is this master's store, log and group of one cell. The decisions are in `policy`.
 //!
 //! ```text
 //! absent -> Opening -> running -> Stopping -> Closing -> Closed -> Discarding -> absent
@@ -54,7 +55,7 @@ enum Replica {
     /// Its last rows are being flushed.
     Stopping(Box<Group>, Stop),
     Closing,
-    /// It is out of service since this time, and cannot be discarded earlier.
+    /// It is out of service since this time. A failed discard moves the time into the future, which delays the retry.
     Closed(Duration),
     Discarding,
 }
@@ -63,8 +64,10 @@ enum Replica {
 #[derive(Debug)]
 pub(super) struct Hosting {
     replicas: BTreeMap<CellId, Replica>,
-    /// The version of the map, and an entry of the root cell's log that is not earlier than its last change.
-    map: (u64, u64),
+    /// The last version of the map that was seen.
+    map_version: u64,
+    /// An entry of the root cell's log that is not earlier than the map's last change.
+    map_index: u64,
     /// Whether the map has been current at any time since the start.
     was_current: bool,
     next_reconcile: Duration,
@@ -73,14 +76,20 @@ pub(super) struct Hosting {
 
 impl Hosting {
     pub(super) fn new(root: &MetaState, entropy: Arc<dyn Entropy>) -> Self {
-        let map = (root.cell_map().version, root.applied_index());
-        Self { replicas: BTreeMap::new(), map, was_current: false, next_reconcile: Duration::ZERO, entropy }
+        Self {
+            replicas: BTreeMap::new(),
+            map_version: root.cell_map().version,
+            map_index: root.applied_index(),
+            was_current: false,
+            next_reconcile: Duration::ZERO,
+            entropy,
+        }
     }
 }
 
 impl MasterCore {
-    /// Puts the recovered groups under the control of the map if it knows their cells. The others are those of the
-    /// `cells` setting.
+    /// Lets the cell map control each recovered group for which `follows_map` holds. The other groups stay under the
+    /// `cells` setting of the configuration file.
     pub(super) fn adopt_groups(&mut self, now: Duration) {
         let root = self.groups.root().state();
         let cells = self.groups.others().map(Group::cell);
@@ -97,8 +106,9 @@ impl MasterCore {
         if version == 0 && self.hosting.replicas.is_empty() {
             return;
         }
-        if version != self.hosting.map.0 {
-            self.hosting.map = (version, root.state().applied_index());
+        if version != self.hosting.map_version {
+            self.hosting.map_version = version;
+            self.hosting.map_index = root.state().applied_index();
             root.flush_soon();
         }
         if now.mono < self.hosting.next_reconcile {
@@ -110,8 +120,9 @@ impl MasterCore {
         for cell in &running {
             self.assign(*cell, now.mono);
         }
-        // After a restart, the map must still explain the stores and the log.
-        if self.groups.root().storage().durable_index() < self.hosting.map.1 {
+        // A restart begins with the map in the root cell's store. So no replica is started, stopped or discarded until
+        // that store has the map's last change; otherwise the stores and the log could be ahead of the map.
+        if self.groups.root().storage().durable_index() < self.hosting.map_index {
             return;
         }
         for cell in running {
@@ -155,7 +166,8 @@ impl MasterCore {
         }
     }
 
-    /// Stops the groups that have found themselves removed, diverged or without acknowledged entries.
+    /// Stops the groups that have found that this master was removed from them, has diverged, or has lost log entries
+    /// that it had acknowledged to the leader.
     pub(super) fn stop_failed_groups(&mut self, now: Now) {
         for (cell, why) in std::mem::take(&mut self.failed) {
             self.stop_group(now, cell, Stop { why, is_final: false });
@@ -199,6 +211,7 @@ impl MasterCore {
                 group.flushed(now);
                 self.close_when_flushed(now, group, stop);
             }
+            // Put back a replica in any other state.
             other => self.hosting.replicas.extend(other.map(|replica| (cell, replica))),
         }
     }

@@ -39,7 +39,8 @@ impl MasterCore {
         service::security::policy(&self.service.cluster, self.state())
     }
 
-    /// Returns the policy with its record, as chunkservers receive it.
+    /// Returns the policy as chunkservers receive it: with its signed record, which they offer to masters that have
+    /// lost the policy in a restore (`docs/design/restore.md`).
     pub(crate) fn recorded_policy(&self, now: TimeNs) -> Option<pb::SecurityPolicy> {
         let policy = self.policy()?;
         let record = restore::policy::record(&self.service.cluster, self.state(), now).unwrap_or_default();
@@ -51,7 +52,7 @@ impl MasterCore {
         restore::policy::admit(&self.service.cluster, self.state(), now, hello)
     }
 
-    /// Handles the offer of such a policy.
+    /// Handles a chunkserver's offer of a policy that a restore may have lost.
     pub(crate) fn policy_offered(
         &mut self,
         now: Now,

@@ -15,7 +15,8 @@ use crate::raft::log::Segments;
 use crate::raft::{Persist, Recovered};
 use crate::store::{IncomingStore, StorePlace};
 
-/// Whether the directory needs the conversion. `has_format_file` rules out the legacy release where the rows do not.
+/// Whether the directory needs the conversion. The row of the root directory shows the format. If the store lacks that
+/// row, the log's commands decide, unless a format file or a later format version rules out the legacy release.
 pub(super) fn is_legacy(state: &MetaState, log: &Recovered, has_format_file: bool) -> bool {
     is_legacy_store(&**state.store()).unwrap_or_else(|| {
         let commands = log.entries.iter().filter(|entry| holds_command(entry));
@@ -41,7 +42,8 @@ pub(super) fn convert(
     Ok(())
 }
 
-/// Applied entries are converted too, because the leader sends them to masters that lag behind.
+/// Returns the log as one batch of converted entries. Applied entries are converted too, because the leader sends them
+/// to masters that lag behind.
 pub(super) fn convert_log(log: Recovered) -> anyhow::Result<Persist> {
     let Recovered { hard_state, mut entries, .. } = log;
     for entry in entries.iter_mut().filter(|entry| holds_command(entry)) {

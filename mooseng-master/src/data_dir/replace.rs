@@ -12,6 +12,7 @@ const INTERRUPTED: &str = "a restore was interrupted: repeat `mooseng backup res
 /// Moves the state of `staged` into `data`, which this process has locked. Returns where the earlier state went, if there
 /// was any. No master starts from a directory in which this was interrupted.
 pub(crate) fn replace(data: &Path, staged: &Path, certificate: &Path) -> io::Result<Option<PathBuf>> {
+    // This creates the file `OUT_OF_SERVICE`, which is removed only once the new state is durable.
     super::take_out_of_service(data, INTERRUPTED)?;
     let aside = move_aside_as(data, "replaced-")?;
     for name in [LOST_LOG, FORMAT_FILE] {
@@ -27,6 +28,7 @@ pub(crate) fn replace(data: &Path, staged: &Path, certificate: &Path) -> io::Res
     std::fs::remove_dir(staged)?;
     FsDisk.sync_dir(data)?;
     std::fs::remove_file(data.join(OUT_OF_SERVICE))?;
+    // Only an empty directory can be removed, so success means that there was no earlier state.
     let was_empty = std::fs::remove_dir(&aside).is_ok();
     FsDisk.sync_dir(data)?;
     Ok((!was_empty).then_some(aside))

@@ -1,4 +1,5 @@
-//! Appends an encoded command to the leader's log, within the limits on its size and on the dirty rows.
+//! Appends an encoded command to the leader's log, within the limits on its size and on the *dirty rows*: those that
+//! have changed and are not in the store yet.
 
 use mooseng_meta::{Membership, MetaState};
 use mooseng_types::MasterId;

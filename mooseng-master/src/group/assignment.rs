@@ -1,4 +1,5 @@
-//! The parameters that a group takes from the cell map, and the end of a replica.
+//! The parameters that a group takes from the cell map, which is the root cell's list of all other cells, and the end
+//! of this master's replica of the group.
 
 use mooseng_meta::MetaState;
 use mooseng_types::CellId;
@@ -14,8 +15,9 @@ pub(crate) struct Assignment {
     pub(crate) is_local: bool,
 }
 
-/// Whether the map of `root` decides on a cell's group, and not the `cells` setting. A forced recovery of the root cell
-/// may have lost the entry that created a cell.
+/// Whether the cell map of `root` controls a cell's group, and not the `cells` setting. That holds if the map lists the
+/// cell or has removed it. It also holds after any forced recovery of the root cell (an epoch above 1), because that
+/// may have lost the entry that created the cell.
 pub(crate) fn follows_map(root: &MetaState, cell: CellId) -> bool {
     let map = root.cell_map();
     map.cell(cell).is_some() || map.was_removed(cell) || root.membership().epoch > 1
@@ -36,15 +38,16 @@ impl Group {
         self.assignment.is_some()
     }
 
-    /// Drops the vote requests for an empty replica. It may have had a log under the same member id before it was
-    /// removed from the cell, and a candidate may not know of that removal.
+    /// Drops the vote requests if this replica is empty and in no group. This master may have been removed from the
+    /// cell, and have discarded a log that it had under the same member id. A candidate that does not know of the
+    /// removal would count its vote, although the empty log cannot show that the candidate lacks committed entries.
     pub(super) fn withhold_votes(&self, batch: &mut PeerMessages) {
         if self.is_assigned() && self.is_outside() && !self.storage.is_storeless {
             batch.messages.retain(|message| !message.is_vote_request());
         }
     }
 
-    /// Has all applied entries flushed with the next tick.
+    /// Makes the next tick flush the rows of all applied entries, as it does after a membership change.
     pub(crate) fn flush_soon(&mut self) {
         self.flushing.group_changed = self.state.applied_index();
     }

@@ -1,4 +1,5 @@
 //! Connects a group to its hybrid clock: stamps entries, and provides the steady time by which retention is measured.
+//! `multiregion::hybrid_clock` defines stamps, eras and steady time.
 
 use std::time::Duration;
 
@@ -52,6 +53,7 @@ impl Group {
         if has_clock(&self.state) {
             return self.clocks.hybrid.steady(now.mono);
         }
+        // Count from the first tick by the monotonic clock, but never get ahead of the wall clock.
         let first = self.clocks.first_tick.unwrap_or(now);
         later(first.wall, now.mono.saturating_sub(first.mono)).min(now.wall)
     }
@@ -63,6 +65,7 @@ impl Group {
 }
 
 impl ClockHandler<'_> {
+    /// Whether this master leads, and has continued the clock from the end of the log in this term.
     fn is_stamping(&self) -> bool {
         self.leads && self.clocks.resumed_in == Some(self.log.node.term())
     }
@@ -74,7 +77,7 @@ impl ClockHandler<'_> {
         }
     }
 
-    /// Logs a new era or a checkpoint if one is due.
+    /// Logs a new era or a checkpoint if one is due. A checkpoint records the steady time of an idle log.
     pub(crate) fn poll(&mut self, now: Now) {
         self.clocks.first_tick.get_or_insert(now);
         let needs_era = has_clock(self.log.state) && self.clocks.hybrid.tick(now.mono, now.wall);
@@ -93,6 +96,7 @@ impl ClockHandler<'_> {
                 self.resume_clock(now.mono);
                 let mut clock = self.clocks.hybrid;
                 let adjustment = clock.checkpoint(now.mono, now.wall);
+                // If the entry is refused, the next checkpoint makes up for it.
                 drop(self.adjust_clock(clock, adjustment));
             }
         }
@@ -106,6 +110,7 @@ impl ClockHandler<'_> {
         self.resume_clock(now.mono);
         let state = self.log.state;
         let mut clock = self.clocks.hybrid;
+        // Steady time may jump without an entry only if nothing expires by it, and no unapplied entry can change that.
         let is_applied = self.log.node.last_index() == state.applied_index();
         let is_unused = || is_applied && !state.has_retention() && !state.has_reservations();
         match clock.prepare(now.mono, now.wall, is_unused) {
@@ -147,6 +152,7 @@ impl ClockHandler<'_> {
         }
         let mut log = self.log.state.clock();
         let unapplied = self.log.node.entries_after(self.log.state.applied_index());
+        // Only entries of kind 0 carry a command, and so a stamp. A new leader's empty entry does not decode.
         for entry in unapplied
             .iter()
             .filter(|entry| entry.kind == 0)

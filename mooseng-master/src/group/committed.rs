@@ -24,7 +24,9 @@ impl Committed {
     }
 
     pub(super) fn pop(&mut self) -> Option<LogEntry> {
-        self.entries.pop_front().inspect(|entry| self.bytes -= bytes_of(entry))
+        let entry = self.entries.pop_front()?;
+        self.bytes -= bytes_of(&entry);
+        Some(entry)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -39,6 +39,7 @@ impl Group {
 impl DivergenceCheck<'_> {
     /// Handles another master's state hash or divergence notice.
     pub(super) fn receive(&mut self, reports: &PeerMessages) {
+        // A notice counts only if it names this incarnation, and a hash that this replica really had at that index.
         if let Some(differs) = &reports.differs
             && differs.member == self.config.id
             && self.digests.recorded(differs.index) == Some(differs.theirs)

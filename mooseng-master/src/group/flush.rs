@@ -1,4 +1,5 @@
-//! Flushes dirty rows to the store, and purges the log entries that the store then covers.
+//! Flushes dirty rows, which have changed in memory only, to the store. Then purges the log entries that the store
+//! covers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ pub(super) const UNFLUSHED_MAX: usize = 128 << 20;
 /// The flush and purge progress.
 #[derive(Debug)]
 pub(super) struct Flushing {
+    /// When the last flush began.
     last: Duration,
     /// The applied index of the flush in progress.
     in_progress: Option<u64>,
@@ -26,8 +28,9 @@ pub(super) struct Flushing {
     pub(super) durable: u64,
     /// The last entry purged from the log.
     pub(super) purged: u64,
-    /// The index of the last membership change. It must be flushed soon: a majority that forgot that it was committed
-    /// would need a member of the previous group.
+    /// The index of the last membership change, or of the last `flush_soon`. The rows up to it are flushed without
+    /// delay: if a majority restarted without knowing that the change was committed, it would need a member of the
+    /// previous group to go on.
     pub(super) group_changed: u64,
     /// The log must be purged up to this index, even if members lag behind.
     release_log: u64,
@@ -40,6 +43,7 @@ impl Flushing {
 
     /// Whether the dirty rows should be flushed now.
     pub(super) fn is_due(&self, state: &MetaState, node: &Node, now: Duration) -> bool {
+        // A snapshot for a peer, a membership change or a forced purge needs a more recent store.
         let is_awaited = node.wants_snapshot() || self.group_changed.max(self.release_log) > self.durable;
         let is_old = now.saturating_sub(self.last) >= FLUSH_INTERVAL;
         let unflushed = state.unflushed_bytes();
@@ -82,8 +86,8 @@ impl Group {
         self.events.push(Event::Flushed);
     }
 
-    /// Purges the entries up to `index` because the log is too large. A master that still needs them gets them from
-    /// the backlog, or a snapshot.
+    /// Purges the entries up to `index` because the log is too large. A master that still needs them gets them from the
+    /// backlog, or a snapshot. The backlog is the leader's file of purged entries that lagging members still need.
     pub(crate) fn release_log(&mut self, now: Duration, index: u64) {
         self.flushing.release_log = index.max(self.flushing.release_log);
         if self.flushing.durable < index {

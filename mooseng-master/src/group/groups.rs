@@ -23,6 +23,8 @@ impl Groups {
             others: others.into_iter().map(|group| (group.cell(), group)).collect(),
             reports: CellReports::default(),
         };
+        // Before its restart, this master may have used the longer timers for distant regions. It then stays out of
+        // elections until the promises not to vote that it made under them have expired.
         if groups.root.regional.was_stretched {
             for group in groups.iter_mut() {
                 group.region_handler().outwait_promises();
@@ -102,11 +104,13 @@ impl Groups {
         known.or_else(|| Some(self.reports.latest(cell)?.leader))
     }
 
-    /// Returns this master and the members of all its groups, with one incarnation of each.
+    /// Returns this master and the members of all its groups, with one incarnation of each. While the root cell's store
+    /// is missing or damaged, the members that other masters have reported count too.
     pub(crate) fn all_masters(&self) -> Vec<MasterId> {
         let members = self.iter().flat_map(|group| &group.members().members).map(|member| member.id);
         let reported: &[_] =
             if self.root.storage().needs_store() { &self.root.membership.reported_members } else { &[] };
+        // Of several incarnations with one number, the last in this chain wins.
         let by_number: BTreeMap<u64, MasterId> = reported
             .iter()
             .map(|(id, _)| *id)
@@ -117,7 +121,8 @@ impl Groups {
         by_number.into_values().collect()
     }
 
-    /// Calls `with` for each group, the root's first. The others come with the root group.
+    /// Calls `with` for each group, the root's first. Its second argument is the root group, or `None` in the call for
+    /// the root group itself.
     pub(crate) fn each_with_root(&mut self, mut with: impl FnMut(&mut Group, Option<&Group>)) {
         with(&mut self.root, None);
         for group in self.others.values_mut() {

@@ -54,6 +54,7 @@ impl Group {
         self.node.snapshot_sent(peer, arrived);
     }
 
+    /// Handles the snapshot that has waited for a flush to end, if there is one.
     pub(super) fn retry_received(&mut self, now: Duration) {
         if let Some(Received::Waiting(message, store)) =
             self.received.take_if(|received| matches!(received, Received::Waiting(..)))

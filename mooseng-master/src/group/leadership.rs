@@ -39,7 +39,8 @@ impl LeadershipHandler<'_> {
         self.node.unfit = unfit;
     }
 
-    /// Leaves the leadership to an election among the other voters, none of which has the whole log.
+    /// Steps down, and leaves the choice of a successor to an election. This is for a leader that cannot transfer its
+    /// leadership, because no other voter has the whole log.
     pub(crate) fn resign(&mut self, now: Duration) {
         self.node.resign(now);
     }

@@ -16,7 +16,7 @@ pub struct PeerMessages {
     pub cell: CellId,
     /// The Raft messages, in order.
     pub messages: Vec<Message>,
-    /// From the leader: every voter has the log on disk up to here.
+    /// From the leader: every voter has the log on disk up to here. Other masters send 0.
     pub all_have: u64,
     /// The index and value of the sender's last recorded state hash.
     pub digest: Option<(u64, u64)>,
@@ -26,7 +26,7 @@ pub struct PeerMessages {
     pub join: Option<Join>,
     /// The membership, for a master that is joining or was removed.
     pub view: Option<View>,
-    /// A request for the leaseholder's commit index, or the reply.
+    /// A follower's request for the leader's commit index, or the reply.
     pub read_index: Option<ReadIndex>,
     /// The epoch of the sender's group, or 0 if it is in none.
     pub epoch: u64,
@@ -59,14 +59,14 @@ impl PeerMessages {
     }
 }
 
-/// A follower's request for the leaseholder's commit index, or the reply to it.
+/// A follower's request for the commit index, or the reply to it. Only a leader that holds its leader lease replies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadIndex {
     /// The sender.
     pub from: MasterId,
     /// Chosen by the follower, and repeated in the reply.
     pub number: u64,
-    /// In the reply: no change that has completed is later in the log.
+    /// `None` in the request. In the reply, an index that covers every change that has completed.
     pub index: Option<u64>,
 }
 

@@ -58,7 +58,7 @@ impl Group {
             && prepared.is_ok()
         {
             let entry = Entry { stamp: self.clock_handler().stamp(now), request: None, command }.encode();
-            // The need for a refused command is found again.
+            // An error is ignored: the group detects again that it needs the command, and queues it anew.
             drop(self.appender().append(entry));
         }
 

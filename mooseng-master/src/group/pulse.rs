@@ -1,4 +1,5 @@
-//! A group's pulses, which the runtime sends while the group cannot.
+//! A group's *pulses*: the heartbeats, or replies to them, that another thread sends while the event loop is blocked.
+//! They postpone an election, but renew no leader lease.
 
 use mooseng_types::{CellId, MasterId};
 

@@ -1,4 +1,4 @@
-//! A follower's requests for the leaseholder's commit index, which tell it how current its state is.
+//! A follower's requests for the leader's commit index, which show how current the follower's state is.
 
 use std::time::Duration;
 
@@ -16,10 +16,12 @@ impl Group {
         Some(number)
     }
 
+    /// Handles a reply, which has an index, or a request, which has none.
     pub(super) fn receive_read_index(&mut self, now: Duration, ReadIndex { from, number, index }: ReadIndex) {
         match index {
             Some(index) => self.events.push(Event::ReadIndex { number, index }),
-            // Without the lease, another leader may have acknowledged changes that this one lacks.
+            // Only a leader with its leader lease replies. Without the lease, another leader may have acknowledged
+            // changes that this one lacks.
             None if self.must_serve_reads(now).is_ok() && self.members.get(from).is_some() => {
                 let applied = self.state.applied_index();
                 send_read_index(self, from, number, Some(applied));

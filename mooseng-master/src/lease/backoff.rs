@@ -21,6 +21,7 @@ struct Pause {
 #[derive(Debug, Default)]
 pub(super) struct Backoff<const FIRST_MS: u64> {
     by_object: BTreeMap<InodeId, Pause>,
+    /// The end of the pause that applies to all objects.
     all_until: Duration,
 }
 
@@ -40,6 +41,7 @@ impl<const FIRST_MS: u64> Backoff<FIRST_MS> {
     /// Starts a pause because another client requested an exclusively held object.
     pub(super) fn add(&mut self, inode: InodeId, now: Duration) {
         let pause = self.pause(inode, now);
+        // The last pause is still running, or ended less than its own length ago.
         let is_soon = now < pause.until + pause.length;
         pause.length = if is_soon { (pause.length * 2).min(LONGEST) } else { Self::FIRST };
         pause.until = now + pause.length;

@@ -23,7 +23,9 @@ pub(super) struct Holder {
     pub(super) epoch: u64,
     /// Whether the read leases of this epoch have ended.
     pub(super) is_over: bool,
+    /// When the leases expire by the leader's clock, unless the session renews them.
     pub(super) until: Duration,
+    /// The number of its read leases.
     pub(super) leases: usize,
     /// The unacknowledged invalidations, in order of their numbers.
     pub(super) pending: VecDeque<Invalidation>,
@@ -111,6 +113,7 @@ impl InvalidationBatch {
     fn new(session: SessionId, epoch: u64, pending: &[&Invalidation]) -> Self {
         let mut changed = BTreeMap::<InodeId, Vec<FileName>>::new();
         let mut commits = Vec::new();
+        // The inodes that the client must invalidate entirely, because that was asked for or their parts do not fit.
         let mut whole = BTreeSet::new();
         let mut parts = 0;
         for recall in pending {
@@ -119,6 +122,7 @@ impl InvalidationBatch {
                     parts += names.len();
                     changed.entry(recall.inode).or_default().extend_from_slice(names);
                 }
+                // The commit itself counts as one part, besides its ranges.
                 Part::Written(written) if parts + written.ranges.len() < PARTS_MAX => {
                     parts += written.ranges.len() + 1;
                     commits.push(Arc::clone(written));

@@ -37,7 +37,8 @@ struct Holder {
 /// The reservations of a cell.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
-    /// Whether the masters refuse growth. They could not refuse what a client does under a delegation.
+    /// Whether the masters refuse changes that enlarge the metadata. No delegation is granted then, because they could
+    /// not refuse what a client does under it.
     pub(crate) is_metadata_full: bool,
     holders: BTreeMap<SessionId, Holder>,
     /// The last space check of each class, and its time.
@@ -49,8 +50,9 @@ pub(crate) struct Reservations {
 }
 
 impl Reservations {
-    /// The session asks for a delegation in `class`. Returns whether it may have one. In a class without space it may only once its
-    /// reservation has run out, because it would otherwise close files early there.
+    /// Records that the session asks for a delegation in `class`, and returns whether it may have one. A reservation
+    /// lets the session return from `close` before the data is stored. So a class without space gives a delegation only
+    /// to a session whose reservation has run out.
     pub(crate) fn may_delegate(
         &mut self,
         session: SessionId,
@@ -73,11 +75,12 @@ impl Reservations {
     /// Grants or extends the session's reservation.
     pub(crate) fn renew(&mut self, session: SessionId, now: Duration) {
         let holder = self.holders.entry(session).or_default();
+        // An extension is already counted.
         self.count += u64::from(now >= holder.reserved_until);
         holder.reserved_until = now + RESERVED_FOR;
     }
 
-    /// The sum of all reservations, and one more.
+    /// Returns the bytes that all reservations and one further reservation need.
     pub(crate) fn needed_bytes(&mut self, now: Duration) -> u64 {
         if now >= self.count_due {
             self.count = self.holders.values().filter(|holder| now < holder.reserved_until).count() as u64;

@@ -1,7 +1,11 @@
 //! The holders that the leader has asked to confirm their locks before it refuses a request.
 //!
-//! A mount learns of a file's last close only after the call has returned. A program that starts next, on another mount,
-//! must not find the lock still held.
+//! A mount learns of a file's last close only after the call has returned. A program that starts next, on another
+//! mount, must not find the lock still held. So before it reports a conflict, the leader sends the holder a *probe*.
+//! The holder completes its releases and answers, and the caller then repeats its request.
+//!
+//! Each request gets a *ticket*, a rising number that its probe carries and the answer repeats. An answer confirms the
+//! locks for all requests up to its ticket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +20,7 @@ const PROBES_MAX: usize = 1 << 14;
 /// What is known about a holder's locks since a request was first made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Confirmation {
-    /// They stand.
+    /// The holder has confirmed them, or too many probes are open to ask it. The request is refused.
     Given,
     /// The holder must be asked, and the request waits.
     Awaited,
@@ -28,8 +32,10 @@ pub(crate) enum Confirmation {
 struct Probe {
     /// The highest ticket that the holder has sent back.
     answered: u64,
+    /// When the first probe since the holder's last answer was sent.
     silent_since: Option<Duration>,
     expires: Duration,
+    /// The sessions that wait for the answer.
     callers: BTreeSet<SessionId>,
 }
 
@@ -54,7 +60,8 @@ impl Probes {
         if ticket <= probe.answered {
             return Confirmation::Given;
         }
-        if now >= *probe.silent_since.get_or_insert(now) + PATIENCE {
+        let silent_since = *probe.silent_since.get_or_insert(now);
+        if now >= silent_since + PATIENCE {
             return Confirmation::Overdue;
         }
         probe.callers.insert(caller);

@@ -1,4 +1,5 @@
-//! The locks that clients report for their delegated files, which are kept briefly for an administrator's listing.
+//! The locks that clients report for their delegated files, which are kept briefly for an administrator's listing. A
+//! *survey* is one numbered request for such reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

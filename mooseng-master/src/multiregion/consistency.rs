@@ -7,8 +7,8 @@
 //! | `bounded` | as `session`, and it has applied a commit index that it requested from the leaseholder less than the bound before the read arrived |
 //! | `eventual` | always |
 //!
-//! The leaseholder's commit index covers every change that completed before the follower asked for it. The follower
-//! times its own request, so no two clocks are compared.
+//! The *leaseholder* is the leader while it holds its leader lease. Its commit index covers every change that completed
+//! before the follower asked for it. The follower times its own request, so no two clocks are compared.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -78,7 +78,7 @@ pub fn decide(read: &Read, replica: &Replica, now: Duration) -> Decision {
         // The group was recovered without this master, whose state may hold entries that were discarded.
         return Decision::Redirect;
     }
-    // The master's clock may run a tenth slow, as for leader leases.
+    // The age is scaled up because this master's clock may run a tenth slow, as leader leases assume too.
     let age = replica.current_at.map(|at| read.arrived.saturating_sub(at) * 10 / 9);
     let has_seen = replica.applied >= read.seen;
     let may_answer = match read.level {
@@ -139,6 +139,8 @@ impl Freshness {
     /// Returns the latest time before which every completed change is among the entries up to `applied`.
     pub fn current_at(&mut self, applied: u64) -> Option<Duration> {
         let is_applied = |request: &IndexRequest| request.index.is_some_and(|index| index <= applied);
+        // The state is current as of the sending of the newest request whose index is applied. Older requests add
+        // nothing.
         if let Some(last) = self.requests.iter().rposition(is_applied) {
             self.current_at = self.requests.drain(..=last).next_back().map(|request| request.sent);
         }

@@ -1,4 +1,5 @@
-//! Describes where the bytes of one extent are, so that a chunkserver can copy them into a chunk with another id.
+//! Describes where the bytes of one extent are, so that a chunkserver can copy them into a chunk with another id. An
+//! *extent* is a file's data at one chunk index.
 
 use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code};
 
@@ -12,7 +13,7 @@ pub(crate) struct ExtentSource {
     /// The valid bytes of the extent; no more are copied.
     pub(crate) length: u32,
     pub(crate) replicas: SourceReplicas,
-    /// The lowest first.
+    /// The patches over the chunk, the lowest first.
     pub(crate) patches: Vec<Patch>,
 }
 
@@ -73,7 +74,7 @@ impl ExtentSource {
         }
     }
 
-    /// Makes a server read its own copies.
+    /// Moves the address `own` to the front of the lists of copies and patches, so that this server reads its own disk.
     pub(crate) fn preferring(mut self, own: &str) -> Self {
         if let SourceReplicas::Copies(addresses) = &mut self.replicas {
             addresses.sort_by_key(|address| address != own);

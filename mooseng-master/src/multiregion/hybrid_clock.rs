@@ -96,17 +96,19 @@ impl HybridClock {
         now.saturating_sub(self.seen_at)
     }
 
-    /// Prepares a batch of entries, and returns the adjustment that must precede it, if any. `is_unused` tells whether
-    /// nothing in the log or the state expires by steady time, which may then jump without an entry.
+    /// Prepares a batch of entries, and returns the adjustment that must precede it, if any. `is_unused` returns
+    /// whether nothing in the log or the state expires by steady time, which may then jump without an entry.
     pub fn prepare(
         &mut self,
         now: Duration,
         wall: TimeNs,
         is_unused: impl FnOnce() -> bool,
     ) -> Option<Adjustment> {
+        // An adjustment that sets the stamp back to the wall time begins the new era.
         if self.tick(now, wall) {
             return Some(self.adjust(now, wall));
         }
+        // This is the steady time that the other masters would derive from the next stamp.
         let implied = self.log.steady(self.peek(now, wall));
         if u128::from(implied.raw().abs_diff(self.steady(now).raw())) <= DRIFT_MAX.as_nanos() {
             return None;
@@ -114,6 +116,7 @@ impl HybridClock {
         if !is_unused() {
             return Some(self.checkpoint(now, wall));
         }
+        // Nothing depends on steady time, so adopt the implied value instead of logging a correction.
         self.stamp(now, wall);
         self.steady = implied;
         None
@@ -133,6 +136,8 @@ impl HybridClock {
         stamp
     }
 
+    /// Returns the next stamp without using it: the wall time, or if that is not later, the last stamp plus half the
+    /// time since then.
     fn peek(&self, now: Duration, wall: TimeNs) -> TimeNs {
         let slowed = (self.idle(now) / 2).max(Duration::from_nanos(1));
         if wall > self.log.last { wall } else { later(self.log.last, slowed) }

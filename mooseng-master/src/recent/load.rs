@@ -34,6 +34,8 @@ impl Load {
         let of = |counts: &Counts| {
             f64::from(counts.get(client).map_or(0, |count| u32::try_from(*count).unwrap_or(u32::MAX)))
         };
+        // Times are in windows since `began`, so the previous window ends at 0 and the running one at 1. A count has
+        // full weight until its window ends, and fades to nothing over the next one.
         let elapsed = now.saturating_sub(self.began).div_duration_f64(WINDOW);
         let overlap = |ends_at: f64| (ends_at + 1.0 - elapsed).clamp(0.0, 1.0);
         (of(&self.previous) * overlap(0.0) + of(&self.running) * overlap(1.0)) / WINDOW.as_secs_f64()

@@ -23,11 +23,12 @@ use crate::store::{FjallStore, IncomingStore, StorePlace};
 const STAGED: &str = "restoring";
 /// The file that has the backup's id until [`finish_restore`].
 const UNFINISHED: &str = "restore-unfinished";
-/// The terms of a higher epoch would overflow.
+/// The limit on epochs. An epoch's first Raft term is derived from it, and would overflow beyond this.
 const EPOCH_MAX: u64 = 1 << 30;
 
 /// Replaces the state of the stopped master of `config`. Each cell's epoch rises above the archive's and `epoch_seen`.
-/// After a failure the earlier state is unchanged; otherwise the result says where it went.
+/// After a failure the earlier state is unchanged; otherwise the result says where it went. `epoch_seen` is the highest
+/// epoch that a chunkserver reports.
 pub fn restore(
     config: &Config,
     mut archive: Archive<impl Read>,
@@ -37,7 +38,7 @@ pub fn restore(
     ensure!(epoch_seen < EPOCH_MAX, "a chunkserver reports the impossible epoch {epoch_seen}: stop it");
     let _lock = claim(&config.data)?;
     let staged = Config { data: config.data.join(STAGED), ..config.clone() };
-    // An interrupted restore may have left it.
+    // An interrupted restore may have left this directory. If it cannot be removed, `stage` fails to create it.
     drop(std::fs::remove_dir_all(&staged.data));
     if let Err(error) = stage(&staged, &mut archive, epoch_seen) {
         drop(std::fs::remove_dir_all(&staged.data));
@@ -51,6 +52,7 @@ pub fn restore(
 #[must_use]
 pub fn unfinished_restore(config: &Config) -> Option<String> {
     let id = std::fs::read_to_string(config.data.join(UNFINISHED)).ok()?;
+    // With this marker, the replacement was interrupted, so the backup is not in place.
     if config.data.join(OUT_OF_SERVICE).exists() { None } else { Some(id) }
 }
 
@@ -69,12 +71,14 @@ pub fn authority(config: &Config) -> anyhow::Result<Authority> {
     })
 }
 
+/// Builds a complete data directory from the archive. `config.data` is the staging directory.
 fn stage(config: &Config, archive: &mut Archive<impl Read>, epoch_seen: u64) -> anyhow::Result<()> {
     std::fs::create_dir(&config.data)?;
     let id = open_undamaged(config, &SystemEntropy)?.id;
     let own = config.peers.iter().find(|peer| peer.id == id.number());
     let address = own.map_or(&config.listen, |peer| &peer.address).clone();
     let member = Member { id, name: config.name.clone(), address, voter: true, wants_vote: true };
+    // Each iteration unpacks one cell.
     while let Some(mut page) = archive.next_page()? {
         let place = StorePlace::new(&config.data).of(page.cell);
         std::fs::create_dir_all(place.dir())?;

@@ -32,7 +32,8 @@ impl Congestion {
         begins
     }
 
-    /// Returns the time up to which a node's silence counts. It never goes back, so a lost node stays lost.
+    /// Returns the time up to which a node's silence counts. During a period that is the period's start, but at most
+    /// `DELAY_MAX` ago. It never goes back, so a lost node stays lost.
     pub(crate) fn silence_until(self, now: Duration) -> Duration {
         if now < self.until { self.since.clamp(now.saturating_sub(DELAY_MAX), now) } else { now }
     }

@@ -15,8 +15,10 @@ const IDLE: Duration = Duration::from_secs(5);
 /// The probes of a group's members.
 #[derive(Debug, Default)]
 pub(crate) struct LogProbes {
-    /// The leader's last index, and when it was first seen.
-    last: (u64, Duration),
+    /// The leader's last index.
+    last_index: u64,
+    /// When that index was first seen.
+    last_seen_at: Duration,
     members: BTreeMap<MasterId, Member>,
 }
 
@@ -32,14 +34,16 @@ impl LogProbes {
     /// Takes the leader's last index, and for each member its last stored index and the delay that its distance
     /// explains.
     pub(crate) fn sample(&mut self, now: Duration, last_index: u64, members: &[(MasterId, u64, Duration)]) {
-        let has_grown = last_index != self.last.0;
+        let has_grown = last_index != self.last_index;
         if has_grown {
-            self.last = (last_index, now);
+            self.last_index = last_index;
+            self.last_seen_at = now;
         }
         self.members.retain(|id, _| members.iter().any(|(member, ..)| member == id));
         for &(id, stored, distance) in members {
             let member = self.members.entry(id).or_default();
-            if member.series.is_due(now) && (has_grown || now >= self.last.1 + IDLE) {
+            // A probe starts when the last entry is new, or when the log is idle.
+            if member.series.is_due(now) && (has_grown || now >= self.last_seen_at + IDLE) {
                 member.awaited.get_or_insert((last_index, now));
             }
             if let Some((_, since)) = member.awaited.take_if(|(index, _)| stored >= *index) {

@@ -23,19 +23,22 @@ pub(super) const SYNC: Limits = Limits { floor_ms: 100, hold: Duration::from_sec
 /// The verdict on one subject.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Verdict {
-    /// Its last time as an outlier; 0 unless it is slow.
+    /// The duration that was last measured while it was an outlier, in ms; 0 unless it is slow.
     pub(super) slow_ms: u32,
     /// Since when the evidence has contradicted the verdict.
     contradicted: Option<Duration>,
 }
 
 impl Verdict {
-    /// Compares a time with `all`, which is sorted and includes it.
+    /// Updates the verdict from the subject's measured duration `ms`. `all` has the durations of the subject and its
+    /// peers, sorted.
     pub(super) fn update(&mut self, now: Duration, limits: Limits, ms: u32, all: &[u32]) {
         // For an outlier, this is the upper median of the others.
         let usual = all.get(all.len().saturating_sub(1) / 2).unwrap_or(&ms);
         let is_outlier = ms > usual.saturating_mul(FACTOR).clamp(limits.floor_ms, HUNG_MS);
-        if is_outlier == (self.slow_ms > 0) || now >= *self.contradicted.get_or_insert(now) + limits.hold {
+        // Evidence that agrees with the verdict refreshes it. Contrary evidence starts a timer, and must last `hold`.
+        let agrees = is_outlier == (self.slow_ms > 0);
+        if agrees || now >= *self.contradicted.get_or_insert(now) + limits.hold {
             *self = Self { slow_ms: if is_outlier { ms } else { 0 }, contradicted: None };
         }
     }

@@ -28,7 +28,7 @@ pub(crate) struct Credentials {
     pub(crate) confirmed: BTreeMap<ServerId, (u64, u64)>,
     /// Certificates that this master has issued or seen, until its copy of the root cell has them.
     unrecorded: BTreeMap<NodeId, NodeCertificate>,
-    /// The digests of the policy records that were offered after a restore, and had nothing to reinstate.
+    /// The digests of the policy records that chunkservers offered after a restore, and that had nothing to reinstate.
     pub(crate) dismissed: VecDeque<tls::Fingerprint>,
     /// When a lost policy may be proposed again.
     pub(crate) next_reinstatement: Duration,
@@ -73,6 +73,7 @@ impl Credentials {
     pub(crate) fn queue_for_recording(&mut self, state: &MetaState, seen: NodeCertificate) {
         let is_news = |known: Option<&NodeCertificate>| is_newer(state.access().security(), &seen, known);
         let waiting = self.unrecorded.get(&seen.node);
+        // It must be newer than both the recorded and the queued one. A full queue only accepts replacements.
         if is_news(state.access().node_certificates().get(&seen.node))
             && is_news(waiting)
             && (waiting.is_some() || self.unrecorded.len() < UNRECORDED_MAX)

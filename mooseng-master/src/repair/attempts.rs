@@ -1,7 +1,7 @@
 //! Remembers the transfers that have failed or timed out, so that the next attempt differs from them.
 //!
-//! A failure does not show whether the source or the target is at fault. Another source costs nothing, and is tried at once.
-//! Another target may be in a worse failure domain for good, and is tried only now and then.
+//! A failure does not show whether the source or the target is at fault. Another source costs nothing, and is tried at
+//! once. Another target may leave the copy in a worse failure domain permanently, so one is tried only at intervals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,9 +20,9 @@ const OTHER_TARGET_AFTER: Duration = Duration::from_secs(13);
 const OTHER_TARGET_EVERY: Duration = Duration::from_secs(60);
 /// The failed transfers in a row after which a chunk counts as stuck. By then, other sources and targets have been tried.
 const STUCK_AFTER: u32 = 6;
-/// A transfer that takes this long to fail has kept others from its target.
+/// A transfer that takes this long to fail has kept other transfers waiting for its target.
 const SLOW_FAILURE: Duration = Duration::from_secs(3);
-/// For this long after such a failure, no replica waits for the target.
+/// For this long after such a failure, the target counts as *late*: no replica waits for it while it is busy.
 const LATE_FOR: Duration = Duration::from_secs(60);
 
 /// The unsuccessful attempts at one chunk.
@@ -53,10 +53,11 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
+    /// Records the start of a transfer. If it was due to try another target, schedules the next such attempt.
     pub(super) fn started(&mut self, chunk: ChunkId, targets: &[ServerId], now: Duration) {
         if let Some(known) = self.chunks.get_mut(&chunk).filter(|known| known.needs_other_target(now)) {
             known.other_target_at = Some(now + OTHER_TARGET_EVERY);
-            // No other target was left, so each gets another turn.
+            // The attempt uses a target that has failed before, so no other was left. Give each of them another turn.
             if targets.iter().any(|server| known.failures.last_as_target(*server).is_some()) {
                 known.failures.forget_targets();
             }

@@ -1,4 +1,5 @@
-//! The versions that servers are expected to report for their copies.
+//! The versions that servers are expected to report for their copies. A chunk's row and the servers' reports arrive
+//! separately, so a copy may look old only because its report is on the way (`report_lag`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -33,6 +33,7 @@ impl Forecast {
     pub(crate) fn time_left(&self) -> Option<Duration> {
         let &(now, backlog) = self.samples.back()?;
         // Before its peak, the leader was still finding the chunks of a lost server.
+        // `max_by_key` returns the last maximum, so `rev` selects the earliest of equal peaks.
         let &(peak_at, peak) = self.samples.iter().rev().max_by_key(|(_, backlog)| *backlog)?;
         let elapsed = now - peak_at;
         if peak == backlog || elapsed < DECLINE_MIN {

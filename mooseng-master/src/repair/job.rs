@@ -1,4 +1,6 @@
-//! The jobs that carry out a repair step, and the record of those that are running.
+//! The jobs that carry out a repair step, and the record of those that are running. A *step* says what a chunk needs
+//! next; a *job* is one command or row change for it, with its servers chosen. The *row* is the chunk's replicated
+//! record. A *lost history* is what happened between a backup and its restore.
 
 use std::time::Duration;
 
@@ -97,7 +99,8 @@ impl RunningJob {
         }
     }
 
-    /// Whether some of its commands are still at work on a chunk's current step.
+    /// Whether some of its commands are still at work on a chunk's current step. That is not so if only deferred
+    /// replicas remain to be built, since no command was sent for those.
     pub(super) fn serves(&self, step: &Step) -> bool {
         let is_all_deferred = |left: &[u8]| {
             left.len() <= self.deferred.len() && left.iter().all(|index| self.deferred.contains(index))

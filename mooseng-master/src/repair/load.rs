@@ -43,7 +43,7 @@ impl Task {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Load {
     pub(super) transfers: TransferWindow,
-    /// The other tasks, by their handling.
+    /// The numbers of verifications and removals, each indexed by `Handling`.
     verifications: [usize; 2],
     removals: [usize; 2],
     disks: usize,

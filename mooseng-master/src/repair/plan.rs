@@ -1,4 +1,7 @@
 //! Schedules repair steps: the most urgent first, within each server's limits, and without starvation.
+//!
+//! Planning runs in *rounds* of several *passes*. A pass examines a bounded number of chunks of each urgency, and a
+//! cursor for each urgency records where the next pass continues. The *ledger* lists the chunks that need work.
 
 mod assign;
 
@@ -112,7 +115,7 @@ pub(crate) struct Jobs {
     running: BTreeMap<ChunkId, RunningJob>,
     by_time: BTreeSet<(Duration, ChunkId)>,
     loads: BTreeMap<ServerId, Load>,
-    /// The last chunk examined for each urgency in this turn.
+    /// The last chunk examined for each urgency. Without an entry, the next pass starts at the head of its list.
     cursors: BTreeMap<Urgency, ChunkId>,
     attempts: Attempts,
     /// Chunks whose job has ended and that have a next step. They do not wait for the cursor to come round.
@@ -132,7 +135,9 @@ fn is_transfer(tasks: &[(ServerId, Task)]) -> bool {
     tasks.iter().any(|(_, task)| task.work == Work::Fetch)
 }
 
-/// Whether a step waits for the confirmation of a restore, or for servers that may have newer replicas.
+/// Whether a step must wait. A quarantine waits while the state may be behind the chunkservers, as after an unconfirmed
+/// restore. A step that follows what happened after the backup waits for the servers' reports, which may show newer
+/// replicas.
 fn is_held(ledger: &Ledger, step: &Step) -> bool {
     match step {
         Step::Quarantine { .. } => ledger.holds_deletions,
@@ -156,7 +161,8 @@ impl Jobs {
             return;
         }
         self.adapt_loads(chunk);
-        if self.end(chunk).is_some_and(|job| is_transfer(&job.tasks)) {
+        let ended = self.end(chunk);
+        if ended.is_some_and(|job| is_transfer(&job.tasks)) {
             self.attempts.succeeded(chunk);
         }
         if step.is_some() {
@@ -164,7 +170,7 @@ impl Jobs {
         }
     }
 
-    /// Tells the servers' limits how long a chunk's job has taken.
+    /// Adapts the limits of a job's servers to how long the job has taken.
     fn adapt_loads(&mut self, chunk: ChunkId) {
         let Some(job) = self.running.get(&chunk) else { return };
         let time = self.planned_at.saturating_sub(job.since);
@@ -182,6 +188,7 @@ impl Jobs {
             if is_transfer(&job.tasks) {
                 self.attempts.failed(chunk, &job, source, now);
             }
+            // A job without tasks loads no server, but keeps the chunk from being planned until it expires.
             let until = now + RETRY_DELAY;
             self.begin(chunk, RunningJob { tasks: Vec::new(), until, ..job });
         }
@@ -207,7 +214,7 @@ impl Jobs {
         self.open = Urgency::ALL.to_vec();
     }
 
-    /// Ends the jobs of a server that has restarted or changed its standing.
+    /// Ends the jobs of a server that has restarted or whose availability has changed.
     pub(crate) fn forget_server(&mut self, server: ServerId) {
         self.attempts.forget_server(server);
         let concerns = |job: &RunningJob| job.tasks.iter().any(|(other, _)| *other == server);
@@ -346,6 +353,8 @@ impl Jobs {
                     changes += 1;
                 }
             }
+            // The urgency gets another pass if this one started a job or saw only chunks with jobs, and its list goes
+            // on beyond the cursor. While continued chunks are left, every urgency gets one.
             let has_progressed =
                 plan.jobs.len() > jobs_before || (waiting.is_empty() && open.contains(&urgency));
             if (has_progressed && self.cursors.contains_key(&urgency)) || !self.continued.is_empty() {

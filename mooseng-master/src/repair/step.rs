@@ -1,4 +1,5 @@
-//! The steps of repair, and their urgency.
+//! The steps of repair, and their urgency. The *row* is a chunk's replicated record, which lists its servers. A *lost
+//! history* is what happened between a backup and its restore: the chunkservers have its results, but the rows do not.
 
 use mooseng_meta::Layout;
 use mooseng_meta::timeline::Adoption;
@@ -131,9 +132,9 @@ impl Step {
         )
     }
 
-    /// Whether the commands for `self` still cover the current step.
-    pub(crate) fn covers(&self, now: &Self) -> bool {
-        match (self, now) {
+    /// Whether the commands that were sent for `self` also accomplish `current`, the chunk's step after a reassessment.
+    pub(crate) fn covers(&self, current: &Self) -> bool {
+        match (self, current) {
             (Self::Verify { copies }, Self::Verify { copies: left })
             | (Self::Describe { shards: copies }, Self::Describe { shards: left }) => {
                 left.iter().all(|copy| copies.contains(copy))
@@ -145,11 +146,11 @@ impl Step {
             (Self::Quarantine { copies }, Self::Quarantine { copies: left }) => {
                 left.iter().all(|copy| copies.contains(copy))
             }
-            (Self::Fetch { sources }, Self::Fetch { sources: now }) => newest(sources) >= newest(now),
-            (Self::Refetch { server, sources }, Self::Refetch { server: other, sources: now }) => {
-                server == other && newest(sources) >= newest(now)
+            (Self::Fetch { sources }, Self::Fetch { sources: latest }) => newest(sources) >= newest(latest),
+            (Self::Refetch { server, sources }, Self::Refetch { server: other, sources: latest }) => {
+                server == other && newest(sources) >= newest(latest)
             }
-            _ => self == now,
+            _ => self == current,
         }
     }
 }

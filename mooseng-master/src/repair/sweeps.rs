@@ -45,11 +45,12 @@ pub(crate) struct Sweep {
     /// The chunks below this one are visited again afterwards, because the sweep had passed them when it was requested
     /// anew. Starting over instead would never end while requests keep coming.
     again_below: ChunkId,
-    /// The standing of its server.
+    /// The availability of its server when it was requested; `None` unless the scope is a server.
     standing: Option<Availability>,
 }
 
 impl Sweep {
+    /// Returns its priority; the lowest number goes first.
     fn rank(&self) -> u8 {
         match self.scope {
             Scope::Server(_) if self.standing >= Some(Availability::Missed) => 0,
@@ -66,8 +67,8 @@ impl Sweep {
 pub(crate) enum Pace {
     /// All of them, in one of the regular rounds.
     Round,
-    /// Those that health waits for, in the leader's spare time. While full reports arrive, the sweep of all chunks waits,
-    /// because it would find most chunks short of copies and have to visit them again.
+    /// Those that the health status waits for, in the leader's spare time. While full reports arrive, the sweep of all
+    /// chunks waits, because it would find most chunks short of copies and have to visit them again.
     SpareTime { awaits_reports: bool },
 }
 
@@ -100,6 +101,8 @@ impl Sweeps {
         self.request_below(scope, END, None);
     }
 
+    /// Requests a sweep of the scope's chunks below `end`. One that is under way keeps its position if that is below
+    /// `end`, and visits the chunks before it afterwards.
     fn request_below(&mut self, scope: Scope, end: ChunkId, standing: Option<Availability>) {
         match self.queue.iter_mut().find(|sweep| sweep.scope == scope) {
             Some(_) if matches!(scope, Scope::Ageing | Scope::Files) => {}
@@ -123,10 +126,11 @@ impl Sweeps {
         self.request(Scope::Files);
     }
 
-    /// Requests the sweeps for a server that has a new standing, or has sent a full report.
+    /// Requests the sweeps for a server whose availability has changed, or that has sent a full report.
     ///
-    /// During a leader's first count, only a lost server is swept in full. For any other, the count itself visits the
-    /// chunks that it has not yet passed, so that an election costs one visit per chunk and not one per copy.
+    /// A new leader's first sweep of all chunks is its *count*. During the count, only a lost server is swept in full.
+    /// For any other, the count itself visits the chunks that it has not yet passed, so that an election costs one
+    /// visit per chunk and not one per copy.
     pub(crate) fn follow_server(&mut self, server: ServerId, availability: Availability) {
         let is_lost = availability >= Availability::Missed;
         let count = self.queue.iter().find(|sweep| sweep.scope == Scope::All && !self.has_counted);
@@ -148,6 +152,7 @@ impl Sweeps {
         self.steps = self.steps.wrapping_add(1);
         let is_fair = self.steps.is_multiple_of(FAIR_EVERY);
         let admitted = self.queue.iter().enumerate().filter(|(_, sweep)| pace.admits(sweep.scope));
+        // With equal ranks the first in the queue wins, which has waited longest.
         let (at, _) = admitted.min_by_key(|(_, sweep)| if is_fair { 0 } else { sweep.rank() })?;
         self.queue.remove(at)
     }
@@ -183,7 +188,7 @@ impl Sweeps {
     pub(crate) fn follows_a_return(&self) -> bool {
         self.queue
             .iter()
-            .any(|queue| queue.scope == Scope::Degraded || queue.standing == Some(Availability::Serving))
+            .any(|sweep| sweep.scope == Scope::Degraded || sweep.standing == Some(Availability::Serving))
     }
 }
 

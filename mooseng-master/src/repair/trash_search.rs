@@ -18,11 +18,11 @@ const CHUNKS_PER_READ: usize = 8;
 /// The state of the search.
 #[derive(Debug, Default)]
 pub(crate) struct TrashSearch {
-    /// The servers on which space is wanted. The search rests while there is none.
+    /// The servers on which space is wanted. The search is paused while there is none.
     wanted: BTreeSet<ServerId>,
     /// The bytes that remain to be found.
     wanted_bytes: u64,
-    /// Whether anything was found since the search last rested.
+    /// Whether anything was found since the search last paused.
     has_succeeded: bool,
     pass: Option<Pass>,
     /// The objects to purge.
@@ -93,6 +93,7 @@ impl TrashSearch {
         if !self.is_running() {
             return;
         }
+        // A pass has examined its earlier objects only for its own servers, so any further server needs a new pass.
         let mut pass = match self.pass.take() {
             Some(pass) if self.wanted.is_subset(&pass.servers) => pass,
             _ => Pass::new(now),
@@ -134,7 +135,8 @@ impl TrashSearch {
         }
     }
 
-    /// Ends a pass. If it has just found something, that space has yet to be freed, and the next pass gives the verdict.
+    /// Ends a pass. Its servers count as exhausted only if nothing was found since the last pause. Otherwise that space
+    /// has yet to be freed, and the next pass decides.
     fn end(&mut self, pass: &Pass) {
         if !self.has_succeeded {
             for server in &pass.servers {
@@ -172,6 +174,7 @@ impl Pass {
             let extents = state.shared_chunks().extents_from(self.next.inode, first, CHUNKS_PER_READ);
             *rows += 1 + extents.len();
             for (top, row) in &extents {
+                // The data of a patch is also in the chunks underneath it.
                 let mut stack = state.shared_chunks().bases_of(row);
                 stack.push((*top, row.clone()));
                 let mut replicas = stack.iter().flat_map(|(chunk, row)| row.layout.replicas(*chunk));
@@ -179,6 +182,7 @@ impl Pass {
                     return Examined::HasData;
                 }
             }
+            // A short read has reached the end of the file.
             let Some((_, last)) = extents.get(CHUNKS_PER_READ - 1) else { return Examined::HasNone };
             first = ChunkIndex::from_raw(last.index.raw().saturating_add(1));
             if *rows >= ROWS_PER_STEP {

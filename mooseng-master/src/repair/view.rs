@@ -35,7 +35,7 @@ pub(crate) enum CopyState {
     },
     /// The server is up and has no copy.
     Lost,
-    /// The server is absent, with this standing.
+    /// The server is absent, with this availability.
     Away(Availability),
 }
 
@@ -108,7 +108,7 @@ impl CopyState {
 }
 
 impl ChunkView {
-    /// Combines a chunk's row and its `servers` with the reported copies in `reported` and each server's standing.
+    /// Combines a chunk's row and its `servers` with the reported copies in `reported` and each server's availability.
     pub(crate) fn new(
         row: &ChunkRow,
         servers: &[ServerId],
@@ -145,7 +145,7 @@ impl ChunkView {
     }
 
     /// Finds misplaced copies, unless the chunk has too few. Those of a chunk being written are found, but stay until
-    /// it is quiescent.
+    /// it is quiescent. `of` takes the servers of the good listed copies, and those of the good unlisted ones.
     pub(crate) fn find_moves(&mut self, of: impl FnOnce(&[ServerId], &[ServerId]) -> Moves) {
         let good = |copies: &[(ServerId, CopyState)]| -> Vec<ServerId> {
             let good = copies.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. }));
@@ -160,7 +160,7 @@ impl ChunkView {
     /// Returns the best copy outside the row that has all synced data, even if it is in doubt or has a version without a
     /// commit. Such a copy has left a chain since the last commit, or is on an adopted disk.
     pub(crate) fn complete_unlisted(&self) -> Option<(ServerId, CopyState)> {
-        // A higher version than the granted one belongs to a history that a restore has lost.
+        // A version above the granted one was written after the backup from which the row was restored.
         let complete = self.committed..=self.granted;
         self.unlisted
             .iter()
@@ -171,7 +171,8 @@ impl ChunkView {
 
     /// Returns the view as if the writer had committed and released the lease.
     pub(crate) fn as_if_idle(&self) -> Self {
-        // A copy outside the row may have the writer's version. If it is the last one, that must not disqualify it.
+        // If no listed copy is good, the last copy may be an unlisted one with the writer's version. `granted` then
+        // stays, because lowering it would disqualify that copy.
         let has_good_copy = self.listed.iter().any(|(_, state)| matches!(state, CopyState::Good { .. }));
         let granted = if has_good_copy { self.committed } else { self.granted };
         Self { leased: false, granted, ..self.clone() }

@@ -40,12 +40,15 @@ impl Allowance {
         self.used < base.saturating_add(self.extra)
     }
 
+    /// Raises the limit by `amount`, up to a ceiling. `base` is the limit of a server with one disk.
     fn grow(&mut self, amount: u64, base: u64, further_disks: u64) {
-        // A limit that is far from reached has not been put to the test.
+        // Grow only if at least half the limit is in use. A prompt transfer under less load does not show that the
+        // server can take more.
         if 2 * self.used >= base.saturating_add(self.extra) {
             self.extra += amount;
         }
-        // Transfers fall on disks at random. With only the base for each, a quarter of the disks would be idle.
+        // Transfers fall on disks at random. With only the base for each, a quarter of the disks would be idle, so each
+        // further disk adds up to twice the base.
         self.extra = self.extra.min(base.saturating_mul(2 * further_disks));
     }
 }

@@ -1,4 +1,6 @@
-//! Serves a connection until its peer is authenticated: the handshake, a request to join, or the offer of a policy.
+//! Serves a connection until its peer is authenticated: the handshake, a request to join, or the offer of a policy. In
+//! an *offer*, a chunkserver sends its record of the security policy to masters that may have lost it in a restore
+//! (`docs/design/restore.md`).
 
 use std::sync::Arc;
 
@@ -23,6 +25,7 @@ impl Server {
         }
         let Some(connection) = self.connections.get(token) else { return };
         let verifier = self.security.verifier();
+        // A connection gets one join request. A further one is treated as a frame of the handshake.
         let step = if frame.header.kind == pb::JoinClusterRequest::KIND && connection.begin_join() {
             match verifier.check_transport(connection.socket()) {
                 Ok(()) => return self.core.join(now, conn_of(token), frame.header, frame.body.clone()),
@@ -54,7 +57,8 @@ impl Server {
         let result = self.core.policy_offered(now, &offer);
         self.send(token, &reply_frame(frame.header, result.as_ref().map(|()| &[][..])));
         let Some(connection) = self.connections.get(token) else { return };
-        if !connection.begin_offer() || result.is_err() {
+        let is_first = connection.begin_offer();
+        if !is_first || result.is_err() {
             connection.close_when_sent();
         }
     }
@@ -67,7 +71,8 @@ impl Server {
         self.core.admit_after_restore(self.clock.monotonic(), hello)?;
         // A policy that has just been reinstated must apply to this caller.
         self.security.load(&mut self.core);
-        // Until a new master has joined its group, it does not know whether the cluster will have a policy.
+        // This is false in a new master that has yet to join its group, since it does not know whether the cluster has
+        // a policy.
         let predates_tls = self.core.predates_security();
         let mut admitted = self.security.verifier().admit(proven, predates_tls)?;
         let mut granted = pb::HelloReply::default();
@@ -91,6 +96,7 @@ impl Server {
         let reply = reply
             .inspect_err(|error| tracing::warn!(%error, peer = %principal, "a connection was rejected"))?;
         self.core.admitted(conn, &principal);
+        // A chain in the reply means that this handshake has issued the certificate.
         if let Some(issued) = &admitted.peer.certificate
             && !granted.chain.is_empty()
         {

@@ -26,8 +26,8 @@ use crate::wire;
 
 /// The name of a file between its creation and its removal.
 const NAME: &str = "backlog.tmp";
-/// The queue length, and the blocks of up to 1 MiB in it. Further work is dropped: a read is repeated, and a missing
-/// block costs a snapshot.
+/// The limits on the jobs in the queue, and on their blocks of up to 1 MiB. Further work is dropped, which is safe: the
+/// group repeats a read, and sends a snapshot instead of a missing block.
 const QUEUE_MAX: usize = 4 * CELLS_MAX;
 const QUEUED_BLOCKS_MAX: usize = 256;
 
@@ -118,6 +118,7 @@ impl BacklogFile {
     fn append(&mut self, dir: &Path, block: Block) -> io::Result<()> {
         let last = block.last().0;
         let Block { after: (after, log_term), entries } = block;
+        // A block is stored as a Raft message, to reuse that encoding.
         let message = Message { index: after, log_term, entries, ..Message::default() };
         let bytes = wire::message_to_wire(message).encode_to_vec();
         let file = match &self.file {

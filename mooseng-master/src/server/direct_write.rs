@@ -52,6 +52,7 @@ impl LoadTracker {
 pub(super) fn standby(threads: &Threads) -> io::Result<Standby<Box<Server>>> {
     let mut events = Events::with_capacity(EVENTS_MAX);
     Standby::start(threads, "master-standby", BLOCK_MAX, move |server: &mut Box<Server>| {
+        // After an error, only wait for the write to end. `Server::write` then returns the error.
         if server.failed.is_some() {
             server.clock.sleep(MasterCore::next_tick());
         } else {
@@ -92,6 +93,7 @@ impl Server {
             self.log.submit(cell, Work::Append(batch));
             return Ok(self);
         };
+        // The standby thread may run the loop during the write. The wake-up makes it hand the server back.
         let (mut server, written) =
             standby.during(self, || direct_writer.append(cell, batch), || inbox.wake());
         if let Some(error) = server.failed.take() {

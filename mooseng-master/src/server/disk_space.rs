@@ -14,11 +14,14 @@ use parking_lot::Mutex;
 use crate::data_dir::SEGMENT_BYTES;
 use crate::store::FjallStore;
 
-/// The interval between measurements, and the one within [`NEAR_BYTES`] of the reserve.
-const MEASURE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(50));
+/// The interval between measurements.
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
+/// The interval while the free space is within [`NEAR_BYTES`] of the reserve.
+const MEASURE_NEAR_EVERY: Duration = Duration::from_millis(50);
 /// More than a master writes between two measurements.
 const NEAR_BYTES: u64 = 512 << 20;
-/// The limits of the margin for the log and for the changes that mounts have accepted.
+/// The lower and upper limit of the *margin*: the space kept for the log and for the changes that mounts have accepted.
+/// Between them, it is a twentieth of the disk.
 const MARGIN_BYTES: (u64, u64) = (2 * SEGMENT_BYTES, 512 << 20);
 
 /// A measurement. All is 0 if it failed.
@@ -40,9 +43,10 @@ impl Space {
         let margin = (total_bytes / 20).clamp(MARGIN_BYTES.0, MARGIN_BYTES.1);
         let reserve_bytes = margin + store_bytes;
         let needed = if self.is_full {
+            // A full disk must gain some extra space, so that the state does not flap.
             reserve_bytes + margin / 8
         } else if is_reclaiming {
-            // The second copy is being written.
+            // A compaction is writing the second copy of the store, and may use that part of the reserve.
             margin
         } else {
             reserve_bytes
@@ -50,7 +54,8 @@ impl Space {
         Self { total_bytes, free_bytes, reserve_bytes, is_full: free_bytes < needed }
     }
 
-    /// Whether a backlog may take space. It gives way before the disk counts as nearly full.
+    /// Whether a backlog, the file of purged log entries for lagging masters, may take space. It gives way before the
+    /// disk counts as nearly full.
     pub(super) fn has_spare(self) -> bool {
         self.free_bytes >= self.reserve_bytes + self.reserve_bytes / 2
     }
@@ -89,7 +94,7 @@ impl DiskSpace {
         let store_bytes = FjallStore::open_below(data).iter().map(FjallStore::bytes).max().unwrap_or(0);
         let space = self.latest().next(FsDisk.space(data).unwrap_or_default(), store_bytes, is_reclaiming);
         *self.latest.lock() = space;
-        if space.free_bytes < space.reserve_bytes + NEAR_BYTES { MEASURE_EVERY.1 } else { MEASURE_EVERY.0 }
+        if space.free_bytes < space.reserve_bytes + NEAR_BYTES { MEASURE_NEAR_EVERY } else { MEASURE_EVERY }
     }
 
     pub(super) fn latest(&self) -> Space {

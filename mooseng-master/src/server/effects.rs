@@ -16,7 +16,8 @@ use crate::raft::Persist;
 use crate::raft::log::Work;
 use crate::{group, service, wire};
 
-/// Asks the process to restart if it is this instance.
+/// Asks the process to restart if `instance` is its own random id. A restarted process has a new id, so a repeated
+/// request is harmless.
 fn restart(instance: u64) -> Result<pb::RestartReply, CallError> {
     let embedded = || CallError::Rejected { message: "this master is part of another program".into() };
     let status = mooseng_env::restart::request(instance).ok_or_else(embedded)?;
@@ -84,7 +85,7 @@ impl Server {
                     connection.close_when_sent();
                 }
             }
-            // Facade requests have no format versions.
+            // A gRPC facade request has no connection of its own to close.
             service::Effect::Cut(ConnId::Facade(_)) => {}
             service::Effect::Restart(conn, header, instance) => {
                 let reply = restart(instance).map(|reply| reply.encode_to_vec());
@@ -100,13 +101,16 @@ impl Server {
         }
     }
 
+    /// Passes a batch to the log writer, or keeps it for a direct write at the end of the turn.
     fn persist(&mut self, cell: CellId, batch: Persist) {
+        // Only a single batch is written directly. With a second one, both go to the log writer, in order.
         if let Some((cell, before)) = self.unwritten.take() {
             self.log.submit(cell, Work::Append(before));
         } else if batch.snapshot.is_none() && self.may_write_directly() {
             self.unwritten = Some((cell, batch));
             return;
         }
+        // A batch with a snapshot also switches to the store that was received for it.
         let incoming = batch.snapshot.and_then(|_| self.incoming.remove(&cell));
         let work = match incoming {
             Some(dir) => {

@@ -32,7 +32,7 @@ struct Account<T> {
 #[derive(Debug)]
 pub(super) struct FairQueue<C, T> {
     accounts: BTreeMap<C, Account<T>>,
-    /// The clients that have items. A client saves nothing while it is idle.
+    /// The clients that have items. A client earns no credit while it is idle.
     order: FairOrder<C>,
     /// Each account once, with a time not after its last use.
     expiries: VecDeque<(Duration, C)>,
@@ -116,7 +116,8 @@ impl<C: Copy + Ord, T> FairQueue<C, T> {
         }
         let time = if is_alone { Duration::MAX } else { self.quantum.saturating_sub(account.spent_in_turn) };
         // The replies of this turn must not wait for a request that is much longer than theirs. Similar requests of
-        // different clients do share a turn, and so a batch of the log.
+        // different clients do share a turn, and so a batch of the log. So a client's first request in a turn may also
+        // take as long as the others have had. Its last cost is the estimate.
         let allowed =
             if account.spent_in_turn.is_zero() { time.saturating_add(self.spent_in_turn) } else { time };
         if !self.spent_in_turn.is_zero() && account.last_cost >= allowed {

@@ -18,7 +18,7 @@ use super::peers::Peers;
 use crate::group::{GroupPulse, Groups, PeerMessages};
 use crate::wire;
 
-/// The longest turn that costs no election.
+/// The longest turn of the loop during which the thread sends pulses, and so prevents an election.
 const BLOCKED_MAX: Duration = Duration::from_secs(5);
 
 /// A handle to the thread, and to the links that it shares with the loop. Dropping it stops the thread.
@@ -43,6 +43,7 @@ impl Published {
     /// Returns the messages to send now.
     fn due(&self, now: Duration, heartbeat: Duration) -> BTreeMap<MasterId, Vec<PeerMessages>> {
         let mut due = BTreeMap::<_, Vec<_>>::new();
+        // The loop counts as blocked once it has published nothing for a heartbeat interval.
         if (heartbeat..BLOCKED_MAX).contains(&now.saturating_sub(self.at)) {
             for (to, batch) in self.pulses.iter().map(GroupPulse::batch) {
                 due.entry(to).or_default().push(batch);

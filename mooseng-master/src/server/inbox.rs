@@ -41,11 +41,13 @@ pub struct Inbox {
     blocks: Mutex<Blocks>,
     stop: AtomicBool,
     requests: SyncSender<FacadeRequest>,
+    /// The receiving end of `requests`.
     taken: Mutex<Receiver<FacadeRequest>>,
     snapshots: Mutex<SnapshotEvents>,
     scanned: Mutex<Option<ScanOutcome>>,
 }
 
+/// A block is `None` if the read has failed.
 type Blocks = BTreeMap<(CellId, MasterId), Option<Block>>;
 
 /// The result of a scan, or its failure.
@@ -144,7 +146,8 @@ impl Inbox {
         self.update_snapshot_events(|events| events.sent.push((cell, to, arrived)));
     }
 
-    /// Also answers its last frame, in the same turn: the snapshot may restart this master.
+    /// Reports a complete snapshot together with the reply to its last frame. The snapshot may restart this master, so
+    /// the loop must send that reply in the same turn.
     pub(super) fn snapshot_arrived(&self, token: Token, header: Header, arrived: Arrived) {
         self.update_snapshot_events(|events| {
             events.answers.push((token, header, Ok(Vec::new())));

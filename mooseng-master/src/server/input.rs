@@ -1,4 +1,7 @@
 //! Feeds the core: accepts connections, reads their frames, and drains the inbox of the other threads.
+//!
+//! A *lane* is the queue of readable connections of one kind of peer (`ready`). In each turn of the loop, every lane
+//! but that of the masters is served for at most one time *slice*.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -114,7 +117,8 @@ impl Server {
         if connection.speaks_http2() {
             return self.pass_to_gateway(token);
         }
-        // A lease is judged at a time after the request has arrived.
+        // Read the clock after the socket. With a time from before a request's arrival, an expired lease could look
+        // valid.
         let mut now = self.now();
         while let Some(frame) = self.connections.get(token).and_then(Connection::next_frame) {
             self.enter(now, token, frame);
@@ -230,7 +234,8 @@ impl Server {
         for ((cell, peer), block) in self.inbox.take_blocks() {
             self.core.backlog_read(cell, peer, block);
         }
-        // The wake-up may have been for a request, which a turn that holds clients leaves in the inbox.
+        // The wake-up may have been for a facade request. This turn may serve no clients, so the flag stays set until
+        // `serve_facade` has emptied the inbox.
         self.facade.has_waiting = true;
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The thread that scrubs the stores of all cells, and reclaims their space while the disk is nearly full.
+//! The thread that scrubs the stores of all cells, and reclaims their space while the disk is nearly full. A *pass*
+//! reads a whole store to find damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -49,7 +50,7 @@ impl Maintenance {
         Ok(Self { space, damaged, scrub, _measuring: measuring })
     }
 
-    /// Starts a new pass over every store. A rate of 0 means no limit.
+    /// Starts a new pass over every store. A rate of 0 means no limit, and `None` the urgent rate.
     pub(super) fn scrub(&self, bytes_per_s: Option<u64>) {
         let rate =
             bytes_per_s.map_or(URGENT_RATE, |rate| if rate == 0 { f64::INFINITY } else { rate as f64 });
@@ -154,7 +155,8 @@ impl Worker {
         for store in stores {
             let space = self.space.latest();
             if !space.is_full && store.resume_compaction() {
-                // The engine does not say whether damage made it fail.
+                // A compaction had failed. The storage engine does not report whether damage was the cause, so scrub
+                // the store.
                 self.passes.entry(store.dir().to_owned()).or_insert((ScrubCursor::START, URGENT_RATE));
                 pause = RETRY_AFTER;
             } else if space.is_low() {

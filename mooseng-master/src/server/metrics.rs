@@ -106,8 +106,11 @@ impl Monitor {
     /// Publishes the readiness, and answers a waiting scrape.
     pub(super) fn tick(&self, core: &mut MasterCore, now: Now) {
         let node = core.node();
-        if node.leader().is_some() && self.led_term.swap(node.term(), Relaxed) != node.term() {
-            self.leader_changes.add(1);
+        if node.leader().is_some() {
+            let previous_term = self.led_term.swap(node.term(), Relaxed);
+            if previous_term != node.term() {
+                self.leader_changes.add(1);
+            }
         }
         let readiness = readiness(core);
         let mut state = self.state.lock();

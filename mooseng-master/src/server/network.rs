@@ -51,12 +51,13 @@ impl Network {
 }
 
 impl Server {
-    /// Tells the cluster this master's addresses from now on.
+    /// Sets the addresses that this master reports to the cluster.
     pub(crate) fn announce(&self, further: FurtherAddresses) {
         let first = self.core.groups().root().config().address.clone();
         self.network.caller.announce(first, further.storage_address, further.other_addresses);
     }
 
+    /// Exchanges this master's view of the network paths with its own core, if that is due.
     pub(super) fn exchange_paths(&mut self, now: Now) {
         let paths = self.network.caller.paths();
         if let Some(request) = paths.request(&mut self.network.exchange) {

@@ -13,7 +13,8 @@ pub(super) type Wanted = (CellId, Message);
 /// The requested snapshots. A group requests at most one per master, so the number of groups bounds the queues.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    /// The snapshots queued behind the one in flight, by recipient.
+    /// The snapshots queued behind the one in flight, by recipient. A recipient has an entry, even an empty one,
+    /// exactly while a snapshot to it is in flight.
     waiting: BTreeMap<MasterId, VecDeque<Wanted>>,
 }
 

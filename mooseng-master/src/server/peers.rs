@@ -47,7 +47,7 @@ pub(super) fn caller(config: &Config, id: MasterId, security: &Security) -> Call
 pub(super) struct Peers {
     /// The links by configured number, since a new incarnation of a master has the address of the old one.
     links: BTreeMap<u64, Link>,
-    /// Links to claimed addresses. They end after the handshake, and carry no message.
+    /// Links that test the addresses which masters claim to have. They end after the handshake, and carry no message.
     probes: BTreeMap<u64, Link>,
     /// Links on better paths. Each replaces its link once it is connected, so that the change costs no election.
     successors: BTreeMap<u64, Link>,
@@ -133,13 +133,15 @@ impl Peers {
             if let Some(link) = self.links.get_mut(&number)
                 && (link.id, &link.address) == (successor.id, &successor.address)
             {
-                // The old link has gone on acknowledging entries during this handshake, so the peer's figure may exceed
-                // the log's end at its start. That would look like a lost log.
+                // The peer's hello reports the last entries that this master has acknowledged, to detect a lost log.
+                // The old link went on acknowledging entries during this handshake, so the report may exceed what the
+                // log had at the handshake's start. Drop it, or it would look like a lost log.
                 if let Some(hello) = &mut successor.peer_hello {
                     hello.acknowledged.clear();
                 }
                 std::mem::swap(link, &mut successor);
             }
+            // After a swap, this closes the old link.
             successor.close(registry);
         }
         if now >= self.review_due {
@@ -198,6 +200,7 @@ fn keep(
             *next_token += 1;
             Link::new(*id, address.clone(), token, caller.paths())
         });
+        // An existing link may serve a new incarnation of its master.
         link.id = *id;
     }
 }

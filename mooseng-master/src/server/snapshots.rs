@@ -190,8 +190,8 @@ struct Transfer {
 impl Incoming {
     fn receive(&self, events: &Receiver<Event>, inbox: &Inbox) {
         let mut transfers = Vec::new();
-        while let Ok(events) = events.recv() {
-            match events {
+        while let Ok(event) = events.recv() {
+            match event {
                 Event::Closed(token) => drop(take(&mut transfers, token)),
                 Event::Frame(token, header, body) => {
                     match self.frame(&mut transfers, token, header.kind, body) {
@@ -203,7 +203,8 @@ impl Incoming {
         }
     }
 
-    /// Handles a frame. `transfers` is ordered by last activity, most recent last.
+    /// Handles a frame. `transfers` is ordered by last activity, most recent last. Returns the snapshot if this frame
+    /// completes it. After an error, the connection's transfer is abandoned.
     fn frame(
         &self,
         transfers: &mut Vec<Transfer>,
@@ -221,6 +222,7 @@ impl Incoming {
             SnapshotFrame::Begin(cell, begin) => {
                 drop(before);
                 if transfers.len() == RECEIVING_MAX {
+                    // Abandon the transfer that has been idle longest.
                     transfers.remove(0);
                 }
                 let dir = self.place.of(cell).fresh().map_err(|error| failed(&error))?;

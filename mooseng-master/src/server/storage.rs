@@ -37,8 +37,9 @@ impl Server {
         self.core.set_disk_space((space.total_bytes, space.free_bytes));
     }
 
-    /// Passes a snapshot to the core, or restarts with it in place of a damaged store. The start replays the log from
-    /// the snapshot on, and then removes the old store.
+    /// Passes a snapshot to the core. If the cell's store is damaged or missing, makes the snapshot's store the current
+    /// one and restarts the master instead. The start replays the log from the snapshot on, and then removes the old
+    /// store.
     pub(super) fn snapshot_arrived(
         &mut self,
         now: Now,
@@ -50,7 +51,7 @@ impl Server {
             return Ok(());
         };
         if group.storage().can_restart_from(&message) {
-            // After a failure either store may be current, and the log continues both.
+            // If the switch fails, either store may be current. The log continues both, so restart in any case.
             match self.place.of(cell).switch(&dir) {
                 Ok(_) => {
                     tracing::warn!(%cell, "rebuilt the metadata store from another master; restarting with it")

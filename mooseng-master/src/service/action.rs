@@ -80,7 +80,7 @@ pub(crate) enum Context {
     Resized(InodeId, u64),
     /// A write lease.
     Grant(SessionId, InodeId, ChunkIndex),
-    /// A new session, with its read lease epoch and the regions to tell its client.
+    /// A new session, with its read lease epoch and the regions to send to its client.
     OpenedSession(ClientId, u64, Option<Box<pb::RegionMap>>),
     /// The end of a session.
     ClosedSession(SessionId),
@@ -96,7 +96,8 @@ pub(crate) enum Context {
     SetClass,
     /// A deleted object was restored.
     Restored,
-    /// Several were. The results that are known already are between those of the batch.
+    /// Several deleted objects were restored. Each has its result if that was known in advance, and otherwise `None`,
+    /// which the batch's next reply fills in.
     RestoredBatch(Vec<Option<schema::RestoredObject>>),
     /// Deleted objects were purged.
     Purged,
@@ -122,7 +123,7 @@ pub(crate) enum Context {
     Audited(Box<(Event, Context)>),
     /// The finished reply to a change, which waits only until its event is recorded.
     Recorded(Vec<u8>),
-    /// A request with this sender and body is dispatched again.
+    /// A request with this sender and body is dispatched again once the command is applied.
     Again(Box<(Principal, Bytes)>),
     /// The reply if the command succeeds.
     Prepared(Vec<u8>),

@@ -28,7 +28,7 @@ fn described(state: &MetaState, kind: u16, command: &Command) -> Event {
 }
 
 impl AuditState {
-    /// Returns the action with the event that it deserves.
+    /// Attaches the event and its actor to the action of an audited request. Other actions are returned unchanged.
     pub(super) fn audited(
         &mut self,
         groups: &Groups,
@@ -43,22 +43,27 @@ impl AuditState {
         let signed = |event: Event| Event { actor: actor.clone(), ..event };
         match action {
             Action::Propose { cell, request, mut command, context } => {
+                // `Bounded` requests come in bulk, so only those that `bursts` admits get an event of their own.
                 let is_recorded =
                     audit == Audit::Each || self.bursts.admit(now.mono, from.role, kind, &actor);
                 let context = match (&mut *command, context, groups.get(cell)) {
+                    // The command would only record an event that is not wanted, so reply without it.
                     (Command::Cluster(ClusterCommand::RecordEvents { .. }), Context::Recorded(body), _)
                         if !is_recorded =>
                     {
                         return Action::Reply(body);
                     }
+                    // The command carries the events itself.
                     (Command::Cluster(ClusterCommand::RecordEvents { records }), context, _) => {
                         for event in records.iter_mut().flat_map(|record| &mut record.event) {
                             event.actor.clone_from(&actor);
                         }
                         context
                     }
+                    // The handler has described the change.
                     (_, Context::Audited(audited), _) => {
-                        Context::Audited(Box::new((signed(audited.0), audited.1)))
+                        let (event, context) = *audited;
+                        Context::Audited(Box::new((signed(event), context)))
                     }
                     (command, context, Some(group)) if is_recorded => {
                         Context::Audited(Box::new((signed(described(group.state(), kind, command)), context)))
@@ -68,11 +73,12 @@ impl AuditState {
                 return Action::Propose { cell, request, command, context };
             }
             Action::Later(cell) if kind == pb::EvictSessionRequest::KIND => {
+                // The handler has just queued the eviction, so it is the last one.
                 if let Some(eviction) = cells.state(cell).evictions.back_mut() {
                     eviction.event.actor.clone_from(&actor);
                 }
             }
-            // The leader can propose nothing while it hands over.
+            // The leader can propose nothing while it hands over, so it relays this event to the root cell's leader.
             Action::Reply(ref reply)
                 if kind == pb::TransferLeaderRequest::KIND
                     && pb::TransferLeaderRequest::decode(body.clone())

@@ -28,7 +28,8 @@ impl Service {
         }
     }
 
-    /// Advances the timers for a group.
+    /// Advances the timers for a group. `root` is the root group, or `None` if `group` is the root group itself, whose
+    /// tick also runs the work that concerns the whole master.
     pub(crate) fn tick(&mut self, group: &mut Group, root: Option<&Group>, reports: &CellReports, now: Now) {
         self.last_tick = now.mono;
         self.cluster.tokens.observe(group.state().format_version());
@@ -51,6 +52,7 @@ impl Service {
                 self.rounds(group.cell()).tick(group, root, reports, now);
             }
         } else {
+            // No chunkserver can use this master before it has the cluster's state, so its start-up grace begins then.
             if group.state().settings().is_none() && !group.leads() {
                 self.cluster.started = now.mono;
             }
@@ -89,8 +91,9 @@ impl Service {
         }
     }
 
-    /// Advances a cell's copies if a writer has begun to wait for one, or a server has completed one. Returns whether it
-    /// did. A writer that needs many merges in a row would otherwise wait for two ticks in each.
+    /// Advances the copying of a cell's shared chunks, if a writer has begun to wait for a copy or a server has
+    /// completed one. Returns whether it did. A writer that needs many merges of patches in a row would otherwise wait
+    /// for two ticks in each.
     pub(crate) fn poll_due_copies(&mut self, group: &mut Group, now: Now) -> bool {
         let Some(cell) = self.cells.led_mut(group.cell()) else { return false };
         let is_due = std::mem::take(&mut cell.snapshots.is_copy_due);
@@ -146,7 +149,8 @@ impl Service {
         });
     }
 
-    /// Proposes a worker's command. Of these, only the sealing of a cell depends on entries that sessions may have buffered.
+    /// Proposes a worker's command. Among these commands, only the sealing of a cell depends on directory entries that
+    /// sessions may have buffered. It is deferred while such delegations conflict with it.
     fn propose_for_worker(&mut self, group: &mut Group, worker: WorkerId, command: Command, now: Now) {
         let is_about_cell = matches!(command, Command::Cluster(ClusterCommand::Cell(_)));
         let cell = self.cell(group.cell());
@@ -173,7 +177,7 @@ fn probe_logs(probes: &mut LogProbes, root: &Group, now: Duration) {
     let member = |member: &mooseng_meta::Member| {
         let rtt =
             links.stated_region(member.id.number(), now).and_then(|to| links.rtt(&root.config().region, to));
-        // An entry may wait for the acknowledgement of an earlier one.
+        // Allow two round trips, because an entry may wait for the acknowledgement of an earlier one.
         (member.id, node.matched(member.id), 2 * rtt.unwrap_or_default())
     };
     let members: Vec<_> = root.members().members.iter().map(member).collect();

@@ -73,7 +73,8 @@ impl Cells {
         self.states.remove(&cell);
     }
 
-    /// Removes and returns the requests that no longer need to wait.
+    /// Removes and returns the requests that no longer need to wait. A *standby* is a lock request that the leader
+    /// delays for a moment (`lock/standby.rs`); the others wait for leases.
     pub(crate) fn take_ready(&mut self, now: Duration) -> Vec<WaitingRequest> {
         let mut ready = Vec::new();
         for cell in self.iter_mut() {

@@ -1,5 +1,8 @@
 //! Reports what a cell depends on, and answers the root cell's questions about all cells from those reports. A cell
 //! without a fresh report is unknown, which is never taken to mean that it needs nothing.
+//!
+//! The other cells *inherit* (copy) some rows of the root cell, such as its servers and storage classes. A report
+//! counts only if its cell has inherited the last change of those rows.
 
 use std::time::Duration;
 
@@ -88,7 +91,8 @@ impl Inheritance {
         now: Duration,
     ) -> Result<u64, Unknown> {
         self.dependents(groups, now).try_fold(0u64, |sum, dependent| {
-            Ok(sum.saturating_add(dependent?.1.class_objects.get(&class).copied().unwrap_or(0)))
+            let (_, dependencies) = dependent?;
+            Ok(sum.saturating_add(dependencies.class_objects.get(&class).copied().unwrap_or(0)))
         })
     }
 }

@@ -32,6 +32,8 @@ pub(super) fn dispatch(
         return admin::exports::get(groups.root().state(), from);
     }
 
+    // Request kinds are numbered by subject. The clients' metadata requests are 0x0100 to 0x01ff, and each range in the
+    // match below belongs to the module that it calls.
     let is_metadata_request = header.kind & 0xff00 == 0x0100;
     if is_metadata_request || is_in_cell(header.kind) {
         must_host(groups, cell, &*service.cluster.entropy, now.mono)?;

@@ -169,7 +169,7 @@ impl Service {
         cell.parking(&mut self.out).leases_moved(group, command.lease_changes(), now.mono);
     }
 
-    /// As leader, tells repair of the version that a reconciliation has reserved after `granted`.
+    /// As leader, records for repair the version that a reconciliation has reserved after `granted`.
     fn record_reserved_version(
         &mut self,
         state: &MetaState,
@@ -186,7 +186,7 @@ impl Service {
         cell.ledger.reserve_version(chunk, ReservedVersion { version, length_bytes, code, chosen: None });
     }
 
-    /// Tells the clients of a changed quota, before the administrator gets the reply.
+    /// Sends the clients a notice of a changed quota, before the administrator gets the reply.
     fn announce_quotas(&mut self, group: &Group, command: &Command) {
         if matches!(command, Command::Cluster(ClusterCommand::Quota(quota)) if matches!(**quota, QuotaCommand::Set(..)))
             && group.leads()
@@ -196,7 +196,8 @@ impl Service {
         }
     }
 
-    /// Marks chunks whose rows changed. The servers' reports on them arrive later.
+    /// Schedules the assessment of chunks whose rows have changed. It normally waits `report_lag`, because the servers'
+    /// reports on the change arrive later.
     fn mark_changed_chunks(&mut self, group: &Group, chunks: &[ChunkId], now: Duration) {
         let report_lag = self.cluster.config.repair.report_lag;
         if let Some(cell) = self.cells.led_mut(group.cell()) {
@@ -205,12 +206,15 @@ impl Service {
             for chunk in chunks {
                 let is_encoded =
                     || group.state().chunk(*chunk).is_some_and(|row| row.layout.code().is_some());
-                // Shard reports do not change with the row, and a request is waiting.
-                let is_ready = cell.ledger.is_decode_wanted(*chunk) && is_encoded();
-                // So is the next lock holder, until the chunk is reconciled.
-                let is_ready = is_ready || group.state().session_table().is_unfenced(*chunk);
-                cell.ledger.mark(*chunk, if is_ready { now } else { now + report_lag });
-                // A recovery must not end before the chunk's assessment is due.
+                // A request waits for this chunk to be decoded, and the reports of its shards do not change with the
+                // row.
+                let awaits_decoding = cell.ledger.is_decode_wanted(*chunk) && is_encoded();
+                // While a former lock holder can still write an *unfenced* chunk, the next holder waits for its
+                // reconciliation.
+                let is_urgent = awaits_decoding || group.state().session_table().is_unfenced(*chunk);
+                cell.ledger.mark(*chunk, if is_urgent { now } else { now + report_lag });
+                // If the chunk depends on one region, record that at once. Otherwise the regions could be declared
+                // protected again before its assessment is due.
                 if let Some(rule) = group.state().regions().protection().filter(|rule| !rule.is_protected())
                     && let Some(row) = group.state().chunk(*chunk)
                     && !self.cluster.registry.survives(rule, *chunk, &row.layout, |_, _| true)
@@ -296,7 +300,7 @@ impl Service {
 
     pub(super) fn refuse(&mut self, ticket: Ticket, why: &Unready) {
         match self.pending.leave(ticket) {
-            // The change itself has been applied.
+            // Only the event of this change was refused. The change itself has been applied, so it gets its reply.
             Some(Proposer::Client { conn, header, context: Context::Recorded(body) }) => {
                 self.out.reply(conn, header, Ok(&body));
             }
@@ -321,7 +325,7 @@ impl Service {
     }
 }
 
-/// Tells repair of an applied command that changes goals, or voids its work.
+/// Updates repair's ledger after an applied command that changes goals, or voids its work.
 fn follow_in_ledger(ledger: &mut Ledger, command: &Command, response: &Reply, now: Duration) {
     match (command, response) {
         (_, Reply::Grant(grant)) => ledger.note_write(grant.chunk, now),
@@ -351,7 +355,7 @@ fn follow_timeline(cell: &mut CellState, command: &Command) {
                 cell.session_closed(*session);
             }
         }
-        // Repair has deferred some of its work.
+        // Repair has deferred some of its work until this confirmation.
         TimelineCommand::Confirm => cell.ledger.sweep_rows(),
         _ => {}
     }

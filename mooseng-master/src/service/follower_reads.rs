@@ -44,7 +44,7 @@ pub(super) struct FollowerReads {
 }
 
 impl FollowerReads {
-    /// Records the leaseholder's reply to a request for its commit index.
+    /// Records the leader's reply to a request for its commit index.
     pub(super) fn confirmed(&mut self, number: u64, index: u64) {
         self.freshness.confirmed(number, index);
     }
@@ -88,11 +88,13 @@ impl FollowerReads {
         let query = request.query.ok_or(BadMessage { field: "query" })?;
         let (object, name_bytes) = subject(&query);
         let replica = self.replica(group, now);
+        // Without a replica, the read is redirected.
         let replica = if object.cell() == group.cell() { replica } else { None };
         let waiting = Waiting { conn, header, read, query, confined };
         if let Some(result) = resolve(group, replica.as_ref(), &waiting, metrics, now) {
             return result.map(Action::Reply);
         }
+        // Both limits bound the memory of the waiting reads. The client then asks the leader.
         if self.waiting.len() >= WAITING_MAX || name_bytes > NAME_MAX {
             return Err(group.not_leader().into());
         }
@@ -102,6 +104,7 @@ impl FollowerReads {
 
     /// Asks for the commit index while a client may read at a weaker level, and ends the waits that are over.
     pub(super) fn tick(&mut self, out: &mut Outbox, metrics: &RpcMetrics, group: &mut Group, now: Duration) {
+        // Clients with a weaker consistency level ask for the log position in their replies.
         let is_indexed = out.has_indexed(group.cell());
         if (is_indexed || !self.waiting.is_empty())
             && self.freshness.is_due(now)

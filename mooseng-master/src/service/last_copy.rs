@@ -16,6 +16,7 @@ pub(super) fn require_complete(
     (risk, forced): (&str, &str),
 ) -> Result<(), CallError> {
     let states = keepers.into_iter().map(|cell| (cell.raw(), reports.completeness(cell, now)));
+    // The best keeper decides: one that is complete, else one that is still counting, else one that lacks data.
     match states.max_by_key(|(_, state)| (state.is_complete(), !state.is_lacking())) {
         Some((_, Completeness::Complete)) => Ok(()),
         Some((cell, state)) if state.is_lacking() => Err(CallError::Rejected {
@@ -23,7 +24,7 @@ pub(super) fn require_complete(
                 "{risk}: in cell {cell}, {state}. Bring back absent servers or disks, and wait until `mooseng health` shows the repair. If those are destroyed, delete the files that no region can read (`mooseng chunk list --missing`), or {forced} with --force"
             ),
         }),
-        // Callers retry, so a script passes an election or a chunkserver's restart.
+        // Callers retry after `Unavailable`, so that a script survives an election or a chunkserver's restart.
         Some((cell, _)) => Err(CallError::Unavailable {
             message: format!("{risk}: cell {cell} is still counting its copies; try again shortly"),
         }),

@@ -58,7 +58,7 @@ impl Service {
         cell.commits = CommitHistory::default();
         cell.log_probes = LogProbes::default();
 
-        // This wakes the clients that still wait for a frozen leader.
+        // This wakes the clients that still wait for a former leader which has stopped responding.
         let leader_address = group.config().address.clone();
         self.out.announce(group.cell(), &pb::LeaderChanged { leader_address });
     }

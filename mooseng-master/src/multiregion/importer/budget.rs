@@ -1,4 +1,5 @@
-//! The bandwidth limit of one source, shared by its records and its data.
+//! The bandwidth limit of one source, the cell from which this one replicates. Its metadata records and its file data
+//! share the limit.
 
 use std::time::Duration;
 
@@ -27,11 +28,12 @@ impl Budget {
         (self.balance + earned).min(self.bytes_in(BURST))
     }
 
+    /// Whether a transfer may start, which requires that the bucket is not in debt.
     pub(super) fn is_open(&self, now: Duration) -> bool {
         self.bytes_per_s == 0 || self.balance(now) >= 0
     }
 
-    /// Takes bytes from the budget, or returns them if negative.
+    /// Takes bytes from the budget. A negative number refunds them.
     pub(super) fn charge(&mut self, now: Duration, bytes: i128) {
         self.balance = if self.bytes_per_s == 0 { 0 } else { self.balance(now) - bytes };
         self.at = now;

@@ -1,7 +1,8 @@
 //! Schedules the search for a cell's lost chunks in the other cells of its junction.
 //!
-//! Each pass over the missing chunks asks one cell, so that a cell which answers but cannot deliver blocks nothing.
-//! Only what is found reaches the importer, so chunks that no cell has cost no log entry.
+//! Each *pass* over the missing chunks asks one cell, and the next pass another, so that a cell which answers but
+//! cannot deliver blocks nothing. Only what is found reaches the importer, so chunks that no cell has cost no log
+//! entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +27,9 @@ pub(crate) struct Search {
     pass_at: Duration,
     /// The number of passes that have begun.
     pass: usize,
+    /// The last chunk of the previous batch; `None` between passes.
     after: Option<ChunkId>,
+    /// For each extent (a file's data at one chunk index), how often all cells were asked for it in vain.
     misses: BTreeMap<Position, u32>,
 }
 
@@ -51,6 +54,7 @@ impl Search {
         }
         self.pass += usize::from(self.after.is_none());
         let batch: Vec<_> = missing(self.after).take(BATCH_MAX).collect();
+        // A batch that is not full ends the pass.
         self.after = batch.get(BATCH_MAX - 1).copied();
         if self.after.is_none() {
             self.pass_at = now + PASS_PAUSE;

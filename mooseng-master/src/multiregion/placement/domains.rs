@@ -76,6 +76,7 @@ impl Topology {
         let ids = servers.map(|server| {
             let full = [server.region, server.rack, server.host];
             std::array::from_fn(|level| {
+                // A domain is identified by its own name and those above it, so blank the names below it.
                 let mut path = full;
                 path[level + 1..].fill("");
                 let next = known[level].len();
@@ -130,20 +131,21 @@ pub(super) fn crowded(
     is_usable: impl Fn(usize) -> bool,
 ) -> Vec<Crowded> {
     let mut found = Vec::new();
-    for (at, level) in Level::ALL.into_iter().enumerate() {
-        let mut having: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for (depth, level) in Level::ALL.into_iter().enumerate() {
+        let mut by_domain: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         for server in chosen {
-            having.entry(topology.ids[*server][at]).or_default().push(*server);
+            by_domain.entry(topology.ids[*server][depth]).or_default().push(*server);
         }
-        let known = topology.counts[at];
+        let known = topology.counts[depth];
         let mut usable: Vec<usize> =
-            (0..servers.len()).filter(|s| is_usable(*s)).map(|s| topology.ids[s][at]).collect();
+            (0..servers.len()).filter(|s| is_usable(*s)).map(|s| topology.ids[s][depth]).collect();
         usable.sort_unstable();
         usable.dedup();
+        // An even spread puts at most this many copies into one domain.
         let enough = chosen.len().div_ceil(known.max(1));
-        for there in having.values() {
-            let domain = there.first().map_or("", |server| level.of(&servers[*server]));
-            let copies = there.len();
+        for holders in by_domain.values() {
+            let domain = holders.first().map_or("", |server| level.of(&servers[*server]));
+            let copies = holders.len();
             let of = chosen.len();
             if copies > 1 && (copies > enough || copies == of) && !domain.is_empty() {
                 let domain = domain.to_owned();

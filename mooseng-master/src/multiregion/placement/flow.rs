@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 struct Arc {
     to: usize,
+    /// Whether a unit can flow along it. A reverse arc is free exactly while its forward arc is in use.
     is_free: bool,
     cost: i64,
 }
@@ -16,6 +17,7 @@ struct Arc {
 pub(super) struct Flow {
     /// The arcs, each paired with its reverse: 2n and 2n + 1.
     arcs: Vec<Arc>,
+    /// For each node, the indexes of the arcs that start there.
     leaving: Vec<Vec<usize>>,
 }
 
@@ -35,10 +37,11 @@ impl Flow {
     /// Computes the maximum flow and returns its cost.
     pub(super) fn fill(&mut self, source: usize, sink: usize) -> i64 {
         let mut total = 0;
-        while let Some((cost, by)) = self.cheapest(source, sink) {
+        while let Some((cost, reached_by)) = self.cheapest(source, sink) {
+            // Walk the path backwards, and send one unit along each arc. `arc ^ 1` is the other arc of its pair.
             let mut at = sink;
             while at != source {
-                let arc = by[at];
+                let arc = reached_by[at];
                 self.arcs[arc].is_free = false;
                 self.arcs[arc ^ 1].is_free = true;
                 at = self.arcs[arc ^ 1].to;
@@ -57,7 +60,7 @@ impl Flow {
     /// Returns the cost of the cheapest path, and the arc by which each node is reached.
     fn cheapest(&self, source: usize, sink: usize) -> Option<(i64, Vec<usize>)> {
         let mut costs = vec![i64::MAX; self.leaving.len()];
-        let mut by = vec![usize::MAX; self.leaving.len()];
+        let mut reached_by = vec![usize::MAX; self.leaving.len()];
         let mut is_queued = vec![false; self.leaving.len()];
         let mut queue = VecDeque::from([source]);
         costs[source] = 0;
@@ -68,7 +71,7 @@ impl Flow {
                 let cost = costs[node] + arc.cost;
                 if arc.is_free && cost < costs[arc.to] {
                     costs[arc.to] = cost;
-                    by[arc.to] = index;
+                    reached_by[arc.to] = index;
                     if !is_queued[arc.to] {
                         is_queued[arc.to] = true;
                         queue.push_back(arc.to);
@@ -76,7 +79,7 @@ impl Flow {
                 }
             }
         }
-        (costs[sink] < i64::MAX).then(|| (costs[sink], by))
+        (costs[sink] < i64::MAX).then(|| (costs[sink], reached_by))
     }
 }
 

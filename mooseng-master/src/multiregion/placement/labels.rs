@@ -2,7 +2,8 @@
 //! far as possible. One flow solves both: a copy flows to a matching server, then through its host, rack and region,
 //! and pays for each domain that another copy has already used.
 //!
-//! If copies are distinguished by labels, the labels replace the topology.
+//! A goal may *distinguish* its copies by a level of domains or by a list of labels: no two copies may then share such
+//! a domain or label. If copies are distinguished by labels, the labels replace the topology.
 
 use std::collections::BTreeSet;
 
@@ -44,8 +45,9 @@ pub(super) struct Problem<'a> {
     pub(super) distinguish: Option<&'a Distinguish>,
 }
 
-/// The node numbering of the flow: servers, then domains or labels, the sink, and a gate for each domain or label that
-/// existing copies share.
+/// The node numbering of the flow: the copies, the source, the servers, the domains or labels, the sink, and then the
+/// gates. A *gate* stands for a distinguishing domain or label of existing copies, and lets at most one of them reach
+/// the sink.
 #[derive(Clone, Copy)]
 struct Nodes {
     first_server: usize,
@@ -60,6 +62,7 @@ enum Shared<'a> {
     Label(&'a Label),
 }
 
+/// What a server must not share with the server of another copy.
 enum Apart<'a> {
     /// The server may share anything.
     Any,
@@ -96,6 +99,7 @@ impl Plan {
 }
 
 impl Problem<'_> {
+    /// Whether the server is usable, and matches the copy's label expression.
     pub(super) fn is_right(&self, copy: usize, server: usize) -> bool {
         !matches!(self.uses[server], Use::Not | Use::Counted)
             && self.copies[copy].matches_in(self.servers[server].labels, self.servers[server].region)
@@ -132,6 +136,7 @@ impl Problem<'_> {
         Plan { pairs: (0..copies).filter_map(goes).collect(), cost }
     }
 
+    /// Returns the cost of a new copy on the server; `None` if it cannot take one.
     fn price_of(&self, server: usize) -> Option<i64> {
         match self.uses[server] {
             Use::Ready => Some(0),
@@ -184,11 +189,11 @@ impl Problem<'_> {
     fn through_labels(&self, flow: &mut Flow, listed: &Distinguish, nodes: Nodes) {
         let Nodes { first_server, domains: groups, sink } = nodes;
         let mut labels = Vec::new();
-        let mut gone = BTreeSet::new();
+        let mut used_labels = BTreeSet::new();
         for (server, candidate) in self.servers.iter().enumerate() {
             let Some(label) = listed.label_of(candidate.labels) else { continue };
             if self.has_copy(server) {
-                gone.insert(label);
+                used_labels.insert(label);
             }
             if let Some(price) = self.price_of(server) {
                 let group = labels.iter().position(|known| *known == label).unwrap_or(labels.len());
@@ -198,11 +203,12 @@ impl Problem<'_> {
                 flow.arc(first_server + server, groups + group, price);
             }
         }
-        for (group, _) in labels.iter().enumerate().filter(|(_, label)| !gone.contains(*label)) {
+        for (group, _) in labels.iter().enumerate().filter(|(_, label)| !used_labels.contains(*label)) {
             flow.arc(groups + group, sink, 0);
         }
     }
 
+    /// Connects each server that can take a copy to the sink, through its host, rack and region.
     fn through_domains(&self, flow: &mut Flow, Nodes { first_server, domains, sink }: Nodes) {
         let [regions, racks, hosts] = self.topology.counts;
         let node = |level: Level, id: usize| match level {
@@ -210,6 +216,7 @@ impl Problem<'_> {
             Level::Rack => domains + regions + id,
             Level::Host => domains + regions + racks + id,
         };
+        // By level and domain id: the number of existing copies, and the id of the enclosing domain.
         let mut taken = [vec![0; regions], vec![0; racks], vec![0; hosts]];
         let mut above = [vec![0; regions], vec![0; racks], vec![0; hosts]];
         for (server, ids) in self.topology.ids.iter().enumerate() {
@@ -224,9 +231,10 @@ impl Problem<'_> {
         for (at, level) in Level::ALL.into_iter().enumerate() {
             for id in 0..self.topology.counts[at] {
                 let to = if at == 0 { sink } else { node(Level::ALL[at - 1], above[at][id]) };
-                let there = taken[at][id];
-                let most = if self.keeps_apart(level) { 1 } else { there + self.copies.len() };
-                for others in there..most {
+                // Each arc carries one further copy, which pays for the copies that are in the domain before it.
+                let existing = taken[at][id];
+                let most = if self.keeps_apart(level) { 1 } else { existing + self.copies.len() };
+                for others in existing..most {
                     flow.arc(node(level, id), to, level.price() * others as i64);
                 }
             }

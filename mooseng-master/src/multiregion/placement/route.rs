@@ -14,7 +14,7 @@ const DOWN: Duration = Duration::from_secs(3600);
 pub struct Links(BTreeMap<String, BTreeMap<String, Duration>>);
 
 impl Links {
-    /// Records the round-trip time between two regions, if measured.
+    /// Records that two regions can reach each other, with the round-trip time if it was measured.
     pub fn set_up(&mut self, one: &str, other: &str, rtt: Option<Duration>) {
         for (from, to) in [(one, other), (other, one)] {
             self.0.entry(from.to_owned()).or_default().insert(to.to_owned(), rtt.unwrap_or(UNMEASURED));
@@ -58,6 +58,7 @@ impl Links {
                 (region != at, self.distance(at, region))
             };
             let next = (0..rest.len()).min_by_key(rank).unwrap_or(0);
+            // Move the chosen server to the front, and keep the order of the others.
             rest[..=next].rotate_right(1);
             at = region_of(&rest[0]);
         }

@@ -1,4 +1,5 @@
-//! Lets the peers of a member share a cut, because each cut recalls the write leases.
+//! Lets the peers of a shared directory's member share one *cut*, the snapshot from which it sends them its changes.
+//! Each cut recalls the write leases, so fewer cuts interrupt the writers less.
 
 use std::time::Duration;
 
@@ -21,13 +22,16 @@ pub enum Gather {
 /// The wait before one cut. Reset it once no subscriber asks.
 #[derive(Debug, Default)]
 pub struct Gathering {
+    /// The end of the wait; `None` before the first poll.
     until: Option<Duration>,
 }
 
 impl Gathering {
-    /// Returns the next step. `is_worthwhile` tells whether there are write leases, and other peers that could use the cut.
+    /// Returns the next step. `is_worthwhile` returns whether there are write leases, and other peers that could use
+    /// the cut.
     pub fn poll(&mut self, now: Duration, rtt: Duration, is_worthwhile: impl FnOnce() -> bool) -> Gather {
         if self.until.is_some_and(|until| until <= now) || !is_worthwhile() {
+            // Later polls cut too, until the caller resets this.
             self.until = Some(now);
             return Gather::Cut;
         }

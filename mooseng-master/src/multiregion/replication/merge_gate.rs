@@ -1,7 +1,8 @@
 //! Decides when a member of a shared directory may log a change of its tree.
 //!
-//! One such entry is pending at a time, because the inodes that it changes depend on the entries before it. An entry
-//! that waits for a recall holds up no other.
+//! Such an entry must first recall the clients' delegations on the inodes that it changes. Those inodes depend on the
+//! entries before it, so only one is pending (proposed, and not yet applied) at a time. An entry that still waits for a
+//! recall holds up no other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,7 @@ const WAIT_LIFETIME: Duration = Duration::from_secs(5);
 /// The origin of a change of the tree.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Subject {
-    /// A round from this source.
+    /// A round, which is one transfer of changes, from this other member.
     Round(CellId),
     /// The update of outdated names.
     Names,

@@ -1,4 +1,9 @@
-//! The messages between a source and a subscriber. Snapshots are numbered from 1; 0 stands for none.
+//! The messages between a *source*, the cell that sends its changes, and a *subscriber*, the cell that receives them.
+//!
+//! The subscriber sends an *ask*, and the source *cuts* (takes) a snapshot. In a *round*, the subscriber then reads the
+//! difference between that *open* snapshot and the *base*, the last one that it has installed.
+//!
+//! Snapshots are numbered from 1; 0 stands for none.
 
 use std::time::Duration;
 
@@ -120,7 +125,7 @@ pub struct Page {
     pub end: Position,
     /// Whether the round ends here.
     pub is_last: bool,
-    /// Covers what the hash in `end` does not.
+    /// The CRC of the cursor and of `is_last`, which the hash in `end` does not cover.
     pub checksum: u32,
 }
 

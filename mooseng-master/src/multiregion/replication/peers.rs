@@ -1,4 +1,5 @@
-//! Decides which cells a cell pulls from, and which may pull from it.
+//! Decides which cells a cell pulls from, and which may pull from it. A cell pulls another's changes in *rounds*, each
+//! of which ends at a *cut*, a snapshot of the sender (`docs/design/mirrors.md`).
 
 use std::time::Duration;
 
@@ -36,9 +37,10 @@ pub fn peers(cell: CellId, state: &MetaState, map: &CellMap) -> Option<Peers> {
     let own = state.role();
     let mut peers = Peers::default();
     if let Some(members) = state.members() {
-        // A new member would pass a partial tree off as the directory, and one that leaves must stop changing.
+        // The cell is a member of a shared directory.
         let interval = settings.interval;
         let bandwidth_limit = settings.bandwidth_limit;
+        // A frozen member is leaving and must stop changing, so it pulls nothing.
         if own.stage != RoleStage::Frozen {
             peers.sources.extend(members.peers.iter().map(|&cell| Source {
                 cell,
@@ -46,12 +48,14 @@ pub fn peers(cell: CellId, state: &MetaState, map: &CellMap) -> Option<Peers> {
                 bandwidth_limit,
             }));
         }
+        // A new member serves no peer yet, because it would pass its partial tree off as the whole directory.
         if own.is_complete {
             peers.subscribers.extend(members.peers.iter());
         }
         return Some(peers);
     }
-    // The cell's own log decides: the map may lag, and a primary must have recorded its role before it ships a round.
+    // The cell is a primary or a mirror. The role in its own log decides which: the map may lag, and a primary must
+    // have recorded its role before it ships a round. Without a role, or while changing it, the cell has no peers.
     if own.role == Role::NONE
         || matches!(own.stage, RoleStage::TakingOver | RoleStage::Yielding | RoleStage::Preserving)
     {

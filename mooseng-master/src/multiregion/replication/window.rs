@@ -1,4 +1,5 @@
-//! Receives the pages of a round in order, and limits how many are in flight.
+//! Receives the pages of a round in order, and limits how many are in flight. A *round* is one transfer of a source
+//! cell's changes; `message` defines the terms.
 //!
 //! Pages share a connection with Raft's heartbeats. The window therefore follows the delay, as in TCP Vegas: it grows
 //! while the source's answers arrive about as fast as on the idle link, and halves when they queue behind pages.
@@ -63,6 +64,7 @@ impl Window {
     pub(super) fn sample(&mut self, rtt: Duration) {
         self.rtt_min = self.rtt_min.min(rtt);
         let is_queueing = rtt.saturating_sub(self.rtt_min) > QUEUEING_MAX;
+        // Without queueing, the window may double before the next sample: by one for each page that is taken.
         (self.size, self.growth) =
             if is_queueing { ((self.size / 2).max(WINDOW_MIN), 0) } else { (self.size, self.size) };
     }
@@ -101,6 +103,7 @@ impl Window {
         if self.is_finished {
             return None;
         }
+        // The stream is not stalled if no page is requested, or if the next one only waits to be taken.
         if self.read.first == self.read.limit || self.arrived.contains_key(&self.read.first) {
             self.progress_at = now;
         } else if now >= self.progress_at + self.stall_limit {
@@ -110,12 +113,14 @@ impl Window {
         let limit = self.read.limit.max(self.read.first + self.size.min(room));
         let is_due = limit > self.read.limit || self.sent_at.is_none_or(|at| now >= at + REPEAT_EVERY);
         self.read.limit = limit;
-        (is_due && limit > self.read.first).then(|| {
-            self.sent_at = Some(now);
-            self.read.clone()
-        })
+        if !is_due || limit <= self.read.first {
+            return None;
+        }
+        self.sent_at = Some(now);
+        Some(self.read.clone())
     }
 
+    /// Begins a new stream at the next page to take. Its id is greater, so late pages of the old stream are dropped.
     fn restart(&mut self, now: Duration) {
         let next = StreamId { number: self.read.stream.number + 1, ..self.read.stream };
         self.read.stream = stream_id(next.term, now).max(next);

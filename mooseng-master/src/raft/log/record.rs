@@ -3,8 +3,8 @@
 //! ```text
 //! segment header, 64 bytes                     record, 24 bytes and the content, padded with zeros to 8
 //!   0  8 bytes "MNGRLOG1"                        0  u32  length of the content; 0 ends the segment
-//!   8  u64  segment number, from 1               4  u8   kind: 1 entry, 2 voter, 3 mark, 4 restart
-//!  16  16 bytes cluster id                       5  u8   1 in the last record of a batch, else 0; 2 zero bytes
+//!   8  u64  segment number, from 1               4  u8   kind: 1 entry, 2 state, 3 mark, 4 restart
+//!  16  16 bytes cluster id                       5  u8   1 in the last record of a batch, else 0; then the u16 cell
 //!  32  u64  id of the master                     8  u64  batch: which sync made it durable
 //!  40  u32  chain: CRC of the record before     16  u32  chain: CRC of the record before
 //!  44  16 zero bytes                            20  u32  CRC-32C, begun with the segment number,
@@ -86,10 +86,12 @@ pub(super) enum Content {
     },
 }
 
+/// Reads a little-endian `u64`.
 fn long(bytes: &[u8], at: usize) -> u64 {
     bytes[at..at + 8].iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte))
 }
 
+/// Reads a little-endian `u32`.
 fn word(bytes: &[u8], at: usize) -> u32 {
     bytes[at..at + 4].iter().rev().fold(0, |n, byte| n << 8 | u32::from(*byte))
 }
@@ -202,10 +204,11 @@ fn head_of(bytes: &[u8]) -> Option<(usize, u64)> {
     let head = bytes.get(..RECORD_HEAD)?;
     let length = usize::try_from(word(head, 0)).ok()?;
     let batch = long(head, 8);
-    let is_one = matches!((head[4], length), (1, 17..=CONTENT_MAX) | (2, 24) | (3 | 4, 16))
+    // The length must fit the kind (byte 4), and the flag of a batch's last record (byte 5) must be 0 or 1.
+    let is_plausible = matches!((head[4], length), (1, 17..=CONTENT_MAX) | (2, 24) | (3 | 4, 16))
         && head[5] <= 1
         && batch <= BATCH_MAX;
-    is_one.then_some((length, batch))
+    is_plausible.then_some((length, batch))
 }
 
 /// Returns the batch number of a plausible record at the start of `bytes`.

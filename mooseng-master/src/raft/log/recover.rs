@@ -57,7 +57,9 @@ pub enum LogOpenError {
 pub(super) struct Tail {
     pub(super) segment: u64,
     pub(super) offset: usize,
+    /// The CRC of the last record, which the next one repeats.
     pub(super) chain: u32,
+    /// The number of the last complete batch.
     pub(super) batch: u64,
 }
 
@@ -129,6 +131,7 @@ impl Replay {
             Some(before) => Tail { segment: header.number, offset: HEADER_SIZE, ..*before },
             None => Tail { segment: header.number, offset: HEADER_SIZE, chain: header.chain, batch: 0 },
         };
+        // A batch takes effect, and `tail` advances, only at its last record. `at` and `chain` run ahead of that.
         let mut batch = Vec::new();
         let mut at = tail.offset;
         let mut chain = tail.chain;
@@ -162,6 +165,7 @@ impl Replay {
         match content {
             Content::Entry(entry) => {
                 *highest = entry.index.max(*highest);
+                // An entry replaces those from its index on, as when a new leader has overwritten them.
                 let keep = recovered.entries.partition_point(|kept| kept.index < entry.index);
                 recovered.entries.truncate(keep);
                 recovered.entries.push(entry);
@@ -178,6 +182,7 @@ impl Replay {
                 recovered.entries.clear();
                 recovered.purged = (index, term);
                 *highest = index;
+                // The group's earlier entries no longer keep any segment from being freed.
                 for (_, highest) in &mut self.segments {
                     highest.remove(&cell);
                 }
@@ -189,9 +194,11 @@ impl Replay {
 /// Returns the offset in `rest` of a record from a batch after `torn`. Such a record was written only after `torn` was
 /// durable.
 fn later_batch(rest: &[u8], segment: u64, torn: u64) -> Option<usize> {
+    // Trailing zeros are the segment's unused space.
     let written = rest.len() - rest.iter().rev().take_while(|byte| **byte == 0).count();
     // Every batch takes space, which bounds the batch number.
     let most = torn + (written / record::MARK_SIZE) as u64 + 1;
+    // Records are aligned to 8 bytes.
     (0..written).step_by(8).find(|&at| {
         let bytes = &rest[at..];
         record::batch_of(bytes).is_some_and(|batch| torn < batch && batch <= most)

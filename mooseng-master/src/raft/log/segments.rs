@@ -65,7 +65,8 @@ struct Kept {
     highest: u64,
 }
 
-/// A group that pins the oldest segment, and its highest index in that segment.
+/// A group that *pins* the oldest segment, because it has not purged its entries there, and its highest index in that
+/// segment.
 pub type Holder = (CellId, u64);
 
 impl Segments {
@@ -92,6 +93,7 @@ impl Segments {
         let groups = recovered.iter().map(kept).collect();
         let (current, tail) = match replay.tail {
             Some(tail) => {
+                // The newest segment is the current one, and not a full one.
                 full.pop_back();
                 let current = disk.open(&path_of(&options.dir, tail.segment), OpenMode::Write).map_err(io)?;
                 cut(&*current, tail.offset).map_err(io)?;
@@ -172,6 +174,7 @@ impl Segments {
         recovered: &mut Recovered,
     ) -> io::Result<()> {
         let (index, term) = base;
+        // The log continues the store if it is purged up to the base or beyond, or has the base entry itself.
         let continues = recovered.purged.0 > index
             || recovered.purged == base
             || recovered.entries.iter().any(|entry| (entry.index, entry.term) == base);
@@ -187,6 +190,7 @@ impl Segments {
     fn restart_after(&mut self, cell: CellId, index: u64, term: u64) -> io::Result<()> {
         let before = self.groups.get(&cell).copied().unwrap_or_default().hard_state;
         let hard_state = HardState { term: before.term.max(term), commit: index, ..before };
+        // A vote holds only for its own term.
         let hard_state =
             if hard_state.term == before.term { hard_state } else { HardState { vote: 0, ..hard_state } };
         let snapshot = Some((index, term));
@@ -277,6 +281,8 @@ impl Segments {
         self.spares.prepare()
     }
 
+    /// Appends `contents` as one batch and syncs it. A batch never spans segments: one that does not fit starts the
+    /// next.
     fn write(&mut self, mut contents: Vec<(CellId, Content)>) -> io::Result<()> {
         let batch = self.tail.batch + 1;
         if batch > record::BATCH_MAX {
@@ -301,7 +307,8 @@ impl Segments {
             let mut spare = self.spares.take();
             let bytes = needed.max(self.options.segment_bytes);
             self.current = self.with_space(|| {
-                // A partial segment would take the space that the store needs to release others.
+                // After a failure, remove the partial segment. It would take the space that the store needs for the
+                // flush after which older segments can be freed.
                 make(&*self.disk, &self.options, spare.take(), &self.tail, bytes)
                     .inspect_err(|_| drop(self.disk.remove(&self.options.dir.join(NEXT))))
             })?;
@@ -342,15 +349,15 @@ fn make(
     bytes: u64,
 ) -> io::Result<Arc<dyn DiskFile>> {
     let path = path_of(&options.dir, tail.segment);
-    let beside = options.dir.join(NEXT);
+    let temporary = options.dir.join(NEXT);
     let file = match spare {
         Some(spare) => {
-            disk.rename(&spare, &beside)?;
-            disk.open(&beside, OpenMode::Write)?
+            disk.rename(&spare, &temporary)?;
+            disk.open(&temporary, OpenMode::Write)?
         }
         None => {
-            remove_if_there(disk, &beside)?;
-            disk.open(&beside, OpenMode::CreateNew)?
+            remove_if_there(disk, &temporary)?;
+            disk.open(&temporary, OpenMode::CreateNew)?
         }
     };
     write_zeros(&*file, file.len()?, bytes)?;
@@ -358,7 +365,7 @@ fn make(
     let header = SegmentHeader { number: tail.segment, chain: tail.chain };
     file.write_all_at(&header.encode(owner), 0)?;
     file.sync_data()?;
-    disk.rename(&beside, &path)?;
+    disk.rename(&temporary, &path)?;
     disk.sync_dir(&options.dir)?;
     Ok(file)
 }

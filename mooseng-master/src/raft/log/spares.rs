@@ -24,6 +24,7 @@ pub(super) struct Spares {
     dir: PathBuf,
     segment_bytes: u64,
     ready: Vec<PathBuf>,
+    /// The new file that is partly filled with zeros, if any.
     filling: Option<Arc<dyn DiskFile>>,
     /// Whether the disk had no space for a spare. The next segment is then created on demand.
     gave_up: bool,
@@ -39,11 +40,11 @@ impl Spares {
             disk.remove(&surplus)?;
         }
         let spares = Self { disk, dir: dir.to_owned(), segment_bytes, ready, filling: None, gave_up: false };
-        remove_if_there(&*spares.disk, &spares.beside())?;
+        remove_if_there(&*spares.disk, &spares.filling_path())?;
         Ok(spares)
     }
 
-    fn beside(&self) -> PathBuf {
+    fn filling_path(&self) -> PathBuf {
         self.dir.join("spare.tmp")
     }
 
@@ -78,7 +79,7 @@ impl Spares {
             Err(error) if super::full_disk::is_full(&error) => {
                 self.gave_up = true;
                 self.filling = None;
-                remove_if_there(&*self.disk, &self.beside())
+                remove_if_there(&*self.disk, &self.filling_path())
             }
             done => done,
         }
@@ -87,7 +88,7 @@ impl Spares {
     fn fill_a_little(&mut self) -> io::Result<()> {
         let file = match self.filling.take() {
             Some(file) => file,
-            None => self.disk.open(&self.beside(), OpenMode::CreateNew)?,
+            None => self.disk.open(&self.filling_path(), OpenMode::CreateNew)?,
         };
         let filled = file.len()?;
         let bytes = (filled + STEP).min(self.segment_bytes);
@@ -98,7 +99,7 @@ impl Spares {
             return Ok(());
         }
         let spare = self.dir.join("prepared.spare");
-        self.disk.rename(&self.beside(), &spare)?;
+        self.disk.rename(&self.filling_path(), &spare)?;
         self.ready.push(spare);
         Ok(())
     }

@@ -176,7 +176,8 @@ impl Log {
             return None;
         }
         let segments = self.segments.try_lock()?;
-        // Otherwise the writer thread must prepare a spare after each batch.
+        // Only the writer thread prepares spare segments, a step after each batch. It gets the batches until one is
+        // ready.
         segments.is_prepared().then_some(DirectWriter { log: self, segments })
     }
 
@@ -185,9 +186,9 @@ impl Log {
         segments.append(batches)?;
         let took = self.clock.monotonic().saturating_sub(begun);
         self.latency.record(took);
-        let quick = took <= QUICK;
-        let before = if quick { self.quick.load(Ordering::Relaxed) } else { 0 };
-        self.quick.store(before.saturating_add(u32::from(quick)), Ordering::Relaxed);
+        let quick_in_a_row =
+            if took <= QUICK { self.quick.load(Ordering::Relaxed).saturating_add(1) } else { 0 };
+        self.quick.store(quick_in_a_row, Ordering::Relaxed);
         Ok(())
     }
 

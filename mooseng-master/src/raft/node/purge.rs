@@ -1,4 +1,5 @@
-//! Log retention: entries that a member still needs are kept, within limits.
+//! Log retention: entries that a member still needs are kept, within limits. The *backlog* is the leader's file of
+//! purged entries that lagging members still need.
 
 use super::{Node, Role};
 
@@ -8,7 +9,8 @@ impl Node {
     /// the index and term of the last purged entry.
     pub fn purge(&mut self, durable: u64, release_log: u64) -> (u64, u64) {
         let all_have = self.all_have().max(release_log);
-        // The entries after an in-flight snapshot are needed as soon as it arrives. Without a backlog, more stay in memory.
+        // A member needs the entries after an in-flight snapshot as soon as that arrives. If no backlog keeps them,
+        // more of them stay in memory. A `pending_snapshot` of 0 means none.
         let in_flight = if self.backlog().is_kept() {
             None
         } else {

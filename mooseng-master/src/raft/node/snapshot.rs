@@ -45,7 +45,10 @@ impl Node {
     /// Returns the message of a snapshot at `index` or later, which does not interrupt the replication to `peer`. Returns
     /// `None` while the store has to be flushed, or the peer is sent a snapshot anyway.
     pub(crate) fn extra_snapshot(&self, peer: MasterId, index: u64) -> Option<Message> {
-        self.raw.raft.prs().get(peer.raw()).filter(|progress| progress.pending_snapshot == 0)?;
+        let progress = self.raw.raft.prs().get(peer.raw())?;
+        if progress.pending_snapshot != 0 {
+            return None;
+        }
         let mut message = eraftpb::Message::new();
         message.set_snapshot(self.raw.store().snapshot(index, peer.raw()).ok()?);
         message.set_msg_type(eraftpb::MessageType::MsgSnapshot);
@@ -70,7 +73,8 @@ impl Node {
         self.raw.mut_store().snapshot_point = point;
     }
 
-    /// Whether a peer needs a snapshot, and [`Node::set_snapshot_point`] has not been recent enough for it.
+    /// Whether a peer needs a snapshot, and [`Node::set_snapshot_point`] has not been recent enough for it. The call
+    /// clears the flag, so it reports each request once.
     #[must_use]
     pub fn wants_snapshot(&self) -> bool {
         self.raw.store().snapshot_wanted.take()

@@ -51,7 +51,8 @@ impl TickRate {
         Self { configured: config.election, credit: Duration::ZERO }
     }
 
-    /// Counts one tick of the node. Returns whether the library ticks too.
+    /// Counts one tick of the node. Returns whether the library ticks too, which it does for the fraction `configured /
+    /// election` of all ticks, and at most once for each.
     pub(super) fn tick(&mut self, election: Duration) -> bool {
         self.credit += self.configured;
         let rest = self.credit.checked_sub(election);
@@ -78,8 +79,9 @@ impl Node {
         }
     }
 
-    /// Extends the silence of a restarted voter, which may have promised more than its initial timers imply. Must be
-    /// called before the first tick.
+    /// Extends the *silence* of a restarted voter: the time in which it grants no vote, because it may have promised
+    /// that to a leader before the restart. That promise may be longer than its initial timers imply. Must be called
+    /// before the first tick.
     pub fn extend_silence(&mut self, promise: Duration) {
         if self.silent_until > self.last_tick {
             self.silent_until = self.silent_until.max(self.last_tick + promise);

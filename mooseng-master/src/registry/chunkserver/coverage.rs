@@ -1,4 +1,5 @@
-//! The cells that a chunkserver's full report covers.
+//! Tracks the cells for which this master still awaits a chunkserver's *full report*, the list of all its copies. A
+//! report covers only the cells that were already awaited at its first page.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Accounts for sessions by export, so that one export's clients cannot block the others.
+//! Accounts for sessions by export, so that one export's clients cannot block the others. A client is *confined* if it
+//! may reach only the tree of one export.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ const CLIENT_PREFIX: [u8; 4] = *b"xprt";
 /// half of this one, so it cannot name a client of another export or an unconfined one.
 pub(crate) fn stored_client(export: ExportId, client: ClientId) -> ClientId {
     let client = u128::from_be_bytes(client);
+    // The first half of the result is the prefix and the export. The second is a 64-bit hash of the client's own id.
     let folded = ((client >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ client as u64;
     let prefix = u64::from(u32::from_be_bytes(CLIENT_PREFIX)) << 32 | u64::from(export.raw());
     (u128::from(prefix) << 64 | u128::from(folded)).to_be_bytes()
@@ -31,7 +33,8 @@ pub(crate) fn export_of(client: &ClientId) -> Option<ExportId> {
 pub(crate) struct Unreported {
     /// Whether one of them is unconfined, and so may have any file open.
     pub(crate) is_unconfined: bool,
-    /// The oldest of each export. It sees every deleted file that a later one sees.
+    /// The oldest such session of each export. It can have open every deleted file that a later one can, so it stands
+    /// for all of them.
     oldest: BTreeMap<ExportId, SessionId>,
 }
 

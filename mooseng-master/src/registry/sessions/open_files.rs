@@ -14,7 +14,9 @@ const RELEASED_MAX: usize = 4096;
 pub(crate) struct OpenFiles {
     /// Each open inode with the number of its last known open, or of the list that reported it.
     open: BTreeMap<InodeId, u64>,
+    /// Each released inode with the number of its last release.
     released: BTreeMap<InodeId, u64>,
+    /// The same pairs ordered by number, to find the oldest.
     releases: BTreeSet<(u64, InodeId)>,
 }
 

@@ -17,6 +17,7 @@ pub(crate) fn status(
     request: &pb::BalanceStatusRequest,
 ) -> Result<Action, CallError> {
     let tuning = group.state().tuning(view.cluster.config.repair.tuning);
+    // 0 asks for the configured threshold.
     let percent = if request.percent == 0 { tuning.balance_percent } else { request.percent.min(100) };
     let mut reply = pb::BalanceStatusReply { on: tuning.balance, percent, ..Default::default() };
     let cell = led(view, group, now.mono)?;
@@ -24,10 +25,10 @@ pub(crate) fn status(
     reply.waits = !cell.ledger.is_complete();
     let fills = Fills::of(group.state(), &view.cluster.registry, &cell.ledger.availabilities);
     let after = fills.balanced(percent);
-    let status = |((server, now), (_, after)): ((ServerId, Fill), (_, Fill))| {
+    let status = |((server, current), (_, after)): ((ServerId, Fill), (_, Fill))| {
         let name = view.cluster.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
-        let used_bytes = now.used_bytes;
-        let total_bytes = now.total_bytes;
+        let used_bytes = current.used_bytes;
+        let total_bytes = current.total_bytes;
         pb::ServerFill {
             server: server.raw(),
             name,

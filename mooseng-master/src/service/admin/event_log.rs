@@ -30,6 +30,7 @@ pub(crate) fn list(
     let event = |EventRow { number, time, event: Event { kind, subject, message, actor } }| {
         pb::ClusterEvent { number, time_ns: time.raw(), kind, subject, message, actor }
     };
+    // Without a starting point, the page has the newest events.
     let rows =
         state.event_log().events(request.after.unwrap_or(last.saturating_sub(limit.into())), limit as usize);
     respond(&pb::ListEventsReply {

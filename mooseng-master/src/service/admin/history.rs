@@ -18,7 +18,7 @@ use crate::service::reply_parts::author;
 /// The longest path that selects changes.
 const PATH_MAX: usize = 4096;
 
-/// Returns a page of the history. A client of an export has a `view`.
+/// Returns a page of the history. For a client of an export, `view` limits it to that export's tree.
 pub(crate) fn list(
     cell: &mut CellState,
     group: &Group,
@@ -30,7 +30,9 @@ pub(crate) fn list(
     at_most(request.path.len(), PATH_MAX, "path")?;
     let root = view.map_or(group.cell().root(), |view| view.confinement().root);
     let top = if request.directory == 0 { root } else { InodeId::from_raw(request.directory) };
-    view.map_or(Ok(()), |view| view.check_list(top))?;
+    if let Some(view) = view {
+        view.check_list(top)?;
+    }
     let from = request.from.map(|schema::HistoryCursor { epoch, index, ordinal }| Position {
         epoch,
         index,

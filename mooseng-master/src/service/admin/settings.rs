@@ -69,7 +69,8 @@ fn is_about_s3(name: &str) -> bool {
     Setting::among(&[S3_OPEN_SECRETS], name).is_ok()
 }
 
-/// Returns the name, and the value in its canonical form, or nothing if it equals the default.
+/// Returns the name and the value to store, in its canonical form. `None`, as argument or as result, stands for the
+/// default.
 fn stored<T: Copy>(
     setting: &Setting<T>,
     defaults: T,

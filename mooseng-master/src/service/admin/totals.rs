@@ -18,8 +18,11 @@ pub(crate) fn require_totals(state: &MetaState, what: &str) -> Result<(), CallEr
     ))
 }
 
+/// Returns the junctions strictly below a directory, each with its path from there. The trees of other cells are
+/// attached at them.
 pub(crate) fn junctions_below(state: &MetaState, directory: InodeId) -> Vec<pb::JunctionBelow> {
     let below = |junction: &Junction| {
+        // The root comes first, so a directory's position is the index of the first component below it.
         let mut above =
             std::iter::once(InodeId::ROOT).chain(junction.components.iter().map(|component| component.inode));
         let depth = above.position(|inode| inode == directory && inode != junction.inode)?;

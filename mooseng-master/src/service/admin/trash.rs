@@ -17,7 +17,7 @@ const BATCH_MAX: usize = 256;
 
 /// What a restore takes.
 enum Plan {
-    /// This directory has the name already.
+    /// The deleted object is a directory, and this directory has its name already. Nothing is restored.
     Present(InodeId),
     Restore(TrashCommand),
 }
@@ -66,11 +66,16 @@ pub(crate) fn restore_batch(
     let state = group.state();
     require_version(state, FormatVersion::INTEGRITY, "batches of restores")?;
     at_most(request.objects.len(), BATCH_MAX, "objects")?;
+    // For each object: its result, or `None` if that depends on a command.
     let mut known = Vec::new();
     let mut commands = Vec::new();
-    // The plan for a name that occurs again depends on the result of this batch.
+    // The plan for a name that occurs again depends on the result of this batch, so the batch ends before that object.
     let mut names = BTreeSet::new();
-    for object in request.objects.iter().take_while(|object| names.insert((object.parent, &object.name))) {
+    for object in &request.objects {
+        let is_new_name = names.insert((object.parent, &object.name));
+        if !is_new_name {
+            break;
+        }
         let inode = InodeId::from_raw(object.inode);
         let name = FileName::parse(&object.name);
         let there =
@@ -78,7 +83,7 @@ pub(crate) fn restore_batch(
         known.push(match (plan(state, object), there) {
             (Err(error), _) => Some(result(Err(error))),
             (Ok(Plan::Present(inode)), _) => Some(result(Ok(inode))),
-            // The request may be a repetition.
+            // The name is taken. If the object itself has it, an earlier attempt of this request may have restored it.
             (_, Ok(there)) => {
                 Some(result(if there.inode == inode { Ok(inode) } else { Err(FsError::Exists) }))
             }

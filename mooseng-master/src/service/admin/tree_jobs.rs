@@ -1,4 +1,5 @@
-//! The requests that start and follow the jobs on trees. [`crate::service::snapshots`] advances those.
+//! The requests that start and follow *tree jobs*: clones, restores and removals of whole trees, which take many log
+//! entries. [`crate::service::snapshots`] advances them.
 
 use std::sync::Arc;
 
@@ -78,6 +79,7 @@ fn client_name(state: &MetaState, from: &Principal) -> Arc<str> {
     Author::new(display_name(&name), None).client
 }
 
+/// Returns the user for whom the job runs. A request that names none acts as root.
 fn user(request: &schema::TreeJobRequest, client: Arc<str>) -> Result<User, BadMessage> {
     let root = schema::TreeJobUser { is_privileged: true, ..Default::default() };
     let schema::TreeJobUser { uid, gid, mut groups, is_privileged } = request.user.clone().unwrap_or(root);
@@ -115,8 +117,10 @@ fn follow(
 fn status(state: &MetaState, job: &Job) -> schema::TreeJobReply {
     let objects_of = |top: Option<InodeId>| {
         let usage = top.and_then(|top| state.accounts().usage(top).ok()).unwrap_or_default();
+        // The 1 is the top object itself.
         clamped(usage.files + usage.directories + usage.others) + 1
     };
+    // `safety` is the snapshot that keeps the tree as it was before a restore.
     let (total, safety) = match &job.wanted.task {
         Task::Clone { source, .. } => (objects_of(Some(*source)), None),
         Task::Remove { .. } => (job.objects + objects_of(state.trees().job_root(&job.wanted)), None),
@@ -190,8 +194,9 @@ fn begin(
                 return respond(&schema::TreeJobReply { blocking_session, ..waiting });
             }
         };
+        // `top` is the directory as the snapshot shows it. A source other than that directory is an entry of it.
         let top = frozen.shown(root).ok_or(FsError::NotFound)?;
-        // Another file may have taken the name since the snapshot.
+        // Look the entry up again in the snapshot, because its name may belong to another file in the live tree.
         *source = if *source == root {
             top
         } else {
@@ -285,7 +290,10 @@ fn last_name(request: &schema::TreeJobRequest) -> Result<FileName, FsError> {
     )
 }
 
-/// Only the owner of a directory may take its snapshot, which makes its writers pause.
+/// Returns the directory whose snapshot a clone needs: the source, or its parent if the source is no directory.
+///
+/// A snapshot makes the directory's writers pause, so only its owner or a privileged user may take one. Returns `None`
+/// if the source is in a snapshot already, or is a file in another user's directory.
 fn directory_to_freeze(
     state: &MetaState,
     user: &User,
@@ -321,20 +329,23 @@ fn restore_task(
         ));
     };
     let safety = match action {
+        // A dry run starts no job, so it needs no snapshot of the current tree.
         TreeJobAction::Check => 0,
         _ => {
-            state
-                .trees()
-                .snapshot_named(directory, &FileName::parse(&task.safety)?)
-                .ok_or(FsError::NotFound)?
-                .0
+            let safety_name = FileName::parse(&task.safety)?;
+            let (number, _) =
+                state.trees().snapshot_named(directory, &safety_name).ok_or(FsError::NotFound)?;
+            number
         }
     };
     Ok(Task::Restore { source, safety })
 }
 
-/// Returns the running job that a repeated command has started before.
+/// Returns the running job that a repeated command has started before. Refuses a restore whose tree overlaps that of
+/// another running restore.
 fn running_duplicate<'a>(state: &'a MetaState, new: &NewJob) -> Result<Option<&'a Job>, CallError> {
+    // This removes what differs between two runs of one command: a clone's temporary snapshot, and a restore's safety
+    // snapshot.
     let as_asked = |task: &Task| {
         let mut task = task.clone();
         match &mut task {

@@ -1,6 +1,7 @@
 //! Brings the actions that followers and chunkservers execute into the root cell's event log.
 //!
-//! A node repeats its batch until the log has the batch's id as the state of the node's subject.
+//! A node sends its actions to the leader in batches, each with a random id. The event log keeps a key for each node,
+//! its *subject*, whose value is the id of the last batch recorded. The node repeats a batch until that value matches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -52,14 +53,16 @@ fn is_recorded(state: &MetaState, subject: &str, id: u64) -> bool {
 }
 
 impl AuditState {
-    /// Queues an action of this master. Below the format version, the leader might not understand it.
+    /// Queues an action of this master. It is dropped while the cluster has no security policy: the format version may
+    /// then be so low that the leader would not understand it.
     pub(in crate::service) fn relay(&mut self, root: &Group, action: pb::AdminAction) {
         if root.state().policy_version().is_some() {
             self.queue.push(action);
         }
     }
 
-    /// Restarts this master if it is this instance, once the event log has the request.
+    /// Restarts this master if `instance` is its process's id, once the event log has the request. An instance of 0
+    /// only asks for that id, and is not recorded.
     pub(in crate::service) fn restart(
         &mut self,
         out: &mut Outbox,
@@ -104,7 +107,7 @@ impl AuditState {
         }
         let is_done = self.queue.is_empty();
         while let Some((conn, header, instance, _)) =
-            self.restarts.pop_front_if(|restart| is_done || restart.3 <= now.mono)
+            self.restarts.pop_front_if(|(.., until)| is_done || *until <= now.mono)
         {
             out.restart(conn, header, instance);
         }
@@ -124,7 +127,7 @@ impl AuditState {
         self.proposed.retain(|subject, (id, at)| {
             now < *at + PROPOSAL_TIMEOUT && !is_recorded(root.state(), subject, *id)
         });
-        // A leader that serves reads has applied what its predecessors proposed.
+        // A leader that serves reads has applied what its predecessors proposed, so it cannot record their batch again.
         let may_record = root.state().policy_version().is_some() && root.must_serve_reads(now).is_ok();
         if !may_record || self.proposed.contains_key(&subject) {
             return false;

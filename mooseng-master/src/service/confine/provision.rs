@@ -17,12 +17,14 @@ use crate::service::admin::{quotas, snapshots};
 use crate::service::decoding::{inode, rejected};
 
 impl ConfinedCall<'_> {
-    /// Returns the directory at a path, or the wait for clients' delegated operations.
+    /// Returns the directory at a path. The inner `Err` is no failure: it is the action that waits for clients'
+    /// delegated operations, and the caller returns it.
     fn directory_at(&mut self, path: &[u8]) -> Result<Result<InodeId, Action>, CallError> {
         self.leader()?;
         let Envelope { cell, now, .. } = self.envelope;
         let state = self.groups.of(cell)?.state();
         let top = self.confined.confinement.root;
+        // Fail if the export's root no longer exists.
         state.namespace().attributes(top)?;
         quotas::directory_at(&mut self.service.cell(cell).leases, state, now, top, path)
     }
@@ -44,6 +46,7 @@ impl ConfinedCall<'_> {
     fn in_cell(&self, path: &[u8]) -> Result<Bytes, FsError> {
         let root = self.groups.root().state();
         let export = root.access().export_by_id(self.confined.confinement.export).ok_or(FsError::NotFound)?;
+        // The export's path begins at the cluster's root, so skip the components that lead to the cell's junction.
         let depth =
             root.cell_map().junction_of(self.envelope.cell).map_or(0, |junction| junction.components.len());
         let all = names(&export.path).skip(depth).chain(names(path));
@@ -96,7 +99,7 @@ pub(super) fn create_snapshot(
         Err(wait) => return Ok(wait),
     };
     call.check_change(directory)?;
-    // A backup's snapshot would displace those of the real backups.
+    // A nonzero `backups_kept` marks a backup's snapshot, which would displace those of the real backups.
     let request = pb::CreateSnapshotRequest {
         path: call.in_cell(&snapshot_request.path)?,
         backups_kept: 0,
@@ -112,7 +115,7 @@ pub(super) fn list_snapshots(
 ) -> Result<Action, CallError> {
     call.check_below_root(inode(request.directory))?;
     let mut reply: pb::ListSnapshotsReply = ask(call, request.encode_to_vec().into())?;
-    // The paths begin outside the export.
+    // The paths begin outside the export, so its administrator must not see them.
     for root in reply.snapshots.iter_mut().flat_map(|snapshot| &mut snapshot.root) {
         root.path.clear();
     }

@@ -24,7 +24,7 @@ pub(in crate::service) enum Contact {
     Request,
 }
 
-/// What makes several clients one witness.
+/// The machine of a client. As evidence that a leader is unreachable, all clients of one machine count once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::service) enum Machine {
     At(IpAddr),
@@ -38,7 +38,7 @@ impl Machine {
     }
 }
 
-/// Messages without a gap.
+/// A run of messages that are at most `GAP_MAX` apart.
 #[derive(Clone, Copy, Debug)]
 struct Series {
     first: Duration,
@@ -57,6 +57,7 @@ impl Series {
         self.last = now;
     }
 
+    /// Whether the run has lasted long enough, and is still going on.
     fn is_persistent(self, now: Duration) -> bool {
         self.last >= self.first + PERSISTENT_AFTER && now <= self.last + GAP_MAX
     }
@@ -123,7 +124,8 @@ impl Contacts {
         recent.map(|client| client.machine).collect()
     }
 
-    /// Returns the clients that keep coming back, one for each machine, each with the higher kind that it repeats.
+    /// Returns the clients that keep coming back, one for each machine. Each comes with `Request` if it repeats
+    /// requests, and otherwise with `KeepAlive`. Within a machine, a client with requests is preferred.
     pub(in crate::service) fn persistent(
         &self,
         now: Duration,

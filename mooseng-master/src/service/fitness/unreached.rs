@@ -1,7 +1,8 @@
-//! The clients that failed to reach this master while it led. Pure.
+//! The clients that failed to reach this master while it led: the *witnesses* of its fault. Pure.
 //!
-//! Clients send a follower nothing while they have a leader, so its fault would no longer show. The master therefore
-//! counts as unfit until half as many machines have reached it anew.
+//! Once this master has given up the leadership, its fault no longer shows, because clients send a follower nothing
+//! while they have a leader. It therefore counts as unfit until half as many machines as there are witnesses have
+//! reached it anew.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +12,11 @@ use super::contacts::{ClientHash, Contact, Machine};
 #[derive(Debug, Default)]
 pub(in crate::service) struct Unreached {
     witnesses: BTreeSet<ClientHash>,
-    /// Whether their keep-alives were missing, or only their requests.
+    /// The kind of message that must arrive to show a return: `Request` if any witness's requests were missing. `None`
+    /// if there is no fault.
     missing: Option<Contact>,
-    /// The machines that reached this master despite the fault. A client elsewhere may be a witness that has restarted.
+    /// The machines that reached this master despite the fault, and so prove nothing. A client on any other machine
+    /// counts as returned, because it may be a witness that has restarted with a new id.
     unaffected: BTreeSet<Machine>,
     returned: BTreeSet<Machine>,
 }
@@ -47,6 +50,7 @@ impl Unreached {
         contact: Contact,
         machine: impl FnOnce() -> Machine,
     ) {
+        // A keep-alive does not show that requests get through.
         if self.len() == 0 || self.missing.is_some_and(|missing| contact < missing) {
             return;
         }

@@ -13,7 +13,8 @@ use crate::service::cluster::Cluster;
 use crate::service::decoding::rejected;
 use crate::service::security::{self, must_be_issuable};
 
-/// Returns the machine's certificates; `None` if it gets shared keys.
+/// Returns the machine's certificates; `None` if it gets shared keys. `export` is the id of the export to which the
+/// join token is limited, or 0 for none.
 pub(super) fn certify(
     cluster: &mut Cluster,
     state: &MetaState,
@@ -21,7 +22,8 @@ pub(super) fn certify(
     export: u32,
     now: TimeNs,
 ) -> Result<Option<Vec<pb::JoinCertificate>>, CallError> {
-    // A token for an export never yields the client key, whatever the mode has become.
+    // Shared keys replace certificates only while TLS is off, and never for a machine that renews its certificates. Nor
+    // does a token for an export yield the shared client key, whatever the TLS mode has become.
     if state.access().security().mode == TlsMode::Off && export == 0 && !application.renews {
         return Ok(None);
     }

@@ -4,7 +4,8 @@
 //! Steady -> Flushing -> Frozen -> sealed        either wait may end in Steady
 //! ```
 //!
-//! As in a planned promotion, the mounts flush and the cell ships a last round. Any peer can be the successor.
+//! As in a planned promotion, the mounts flush and the cell ships a last round. Any peer can be the successor. A
+//! *round* is one transfer of a member's changes to another member, its *peer* (`docs/design/mirrors.md`).
 
 use std::time::Duration;
 
@@ -41,18 +42,22 @@ impl Promotion {
         let own = view.own;
         let waited = self.time_in_stage(view.own, now);
         let Some(attempt) = view.attempt else {
-            // This master's map may lag, or forced recovery has lost the attempt.
+            // The map shows no attempt. Either this master's map lags, or a forced recovery has lost the attempt. So a
+            // departure that has begun is abandoned, but only after a timeout.
             return (own.stage != RoleStage::Steady && waited >= FLUSH_TIMEOUT)
                 .then(|| MemberCommand::Stay.into());
         };
+        // An arm that does not return ends the attempt, and yields the reason for its failure: empty after a success.
         self.failure = match own.stage {
             RoleStage::Steady => return Some(MemberCommand::Leave(attempt).into()),
+            // The pair describes the mounts that have not answered, and those whose flush has failed.
             RoleStage::Flushing => match self.unflushed(view.sessions, own.attempt) {
                 (_, Some(failed)) => failed,
                 (None, None) => return Some(RoleCommand::Freeze(own.attempt).into()),
                 (Some(_), None) if waited < FLUSH_TIMEOUT => return None,
                 (Some(silent), None) => format!("{silent}; see `mooseng session list`"),
             },
+            // The cell is frozen, and waits for a peer to receive its last round.
             _ if view.has_nothing_unique => String::new(),
             _ if waited < LAST_ROUND_TIMEOUT => return None,
             _ => "it has changes or data that the other members lack".into(),
