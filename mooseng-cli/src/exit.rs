@@ -107,7 +107,8 @@ pub(crate) fn parse<T: clap::FromArgMatches>(
         if !error.use_stderr() {
             return Exit::Done.into();
         }
-        let first_paragraph: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
+        let first_paragraph: Vec<&str> =
+            text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
         report(first_paragraph.join(" ").trim_start_matches("error: "), Exit::Usage)
     })
 }

@@ -47,7 +47,10 @@ fn split_number(text: &str) -> (&str, &str) {
 }
 
 fn find<T: Copy>(table: &[(&[&str], T)], word: &str) -> Option<T> {
-    table.iter().find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(word))).map(|(_, value)| *value)
+    table
+        .iter()
+        .find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(word)))
+        .map(|(_, value)| *value)
 }
 
 /// Parses a whole number with an optional factor.

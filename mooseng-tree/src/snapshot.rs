@@ -116,7 +116,9 @@ impl Snapshot {
         let mut kept = self.kept_by(safety).map_err(Error)?;
         let (parent, name) = self.live_parent().map_err(Error)?;
         let has_moved_directories = match (&wanted, &kept) {
-            (Some(wanted), Some(kept)) => renames::undo(wanted, kept, (&parent, name), observer).map_err(Error)?,
+            (Some(wanted), Some(kept)) => {
+                renames::undo(wanted, kept, (&parent, name), observer).map_err(Error)?
+            }
             _ => false,
         };
         if has_moved_directories {

@@ -167,7 +167,8 @@ impl SetAttr {
         let attr = attr.attributes();
         let clears_permission = self.mode.is_some_and(|mode| attr.mode & !mode & 0o777 != 0);
         let replaces_non_root_owner = self.uid.is_some_and(|uid| uid != attr.uid && attr.uid != 0);
-        let replaces_group_with_access = self.gid.is_some_and(|gid| gid != attr.gid && attr.mode & 0o070 != 0);
+        let replaces_group_with_access =
+            self.gid.is_some_and(|gid| gid != attr.gid && attr.mode & 0o070 != 0);
         clears_permission || replaces_non_root_owner || replaces_group_with_access
     }
 

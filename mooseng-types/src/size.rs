@@ -26,7 +26,8 @@ pub fn parse(text: &str) -> Result<u64, ParseSizeError> {
         b"" | b"b" | b"byte" | b"bytes" if text.contains('.') => return Err(ParseSizeError),
         b"" | b"b" | b"byte" | b"bytes" => 1,
         [prefix, rest @ ..] => {
-            let (power, _) = (1..).zip(b"kmgtp").find(|(_, letter)| *letter == prefix).ok_or(ParseSizeError)?;
+            let (power, _) =
+                (1..).zip(b"kmgtp").find(|(_, letter)| *letter == prefix).ok_or(ParseSizeError)?;
             match rest {
                 b"" | b"i" | b"ib" => 1024_u64.pow(power),
                 b"b" => 1000_u64.pow(power),

@@ -385,8 +385,9 @@ fn start_pools(config: &Config, machine: Machine) -> Result<PerDisk<IoPool>, Sta
 fn listen(address: &str) -> Result<(TcpListener, SocketAddr), StartError> {
     // A second `listen` on a listening socket only changes its backlog.
     let raise_backlog = |listener| Ok(rustix::net::listen(&listener, BACKLOG).map(|()| listener)?);
-    let bound =
-        mooseng_env::config::listen_address(address).and_then(mooseng_env::listener::bind).and_then(raise_backlog);
+    let bound = mooseng_env::config::listen_address(address)
+        .and_then(mooseng_env::listener::bind)
+        .and_then(raise_backlog);
     let bound = bound.and_then(|listener| listener.local_addr().map(|own| (listener, own)));
     // A later attempt may succeed, so this is not a configuration error.
     bound.map_err(StartError::io(&format!(

@@ -112,18 +112,17 @@ impl DiskChanges<'_> {
     /// Brings the disk that is mounted at this directory now into service. If that fails, a failed disk stays failed.
     fn enable(self, disk: &Arc<ChunkDisk>, state: DiskState) -> Result<(), CallError> {
         let before = disk.state();
-        let added = self
-            .disk_set
-            .claim(&SystemEntropy, disk.root())
-            .map_err(|error| error.to_string())
-            .and_then(|()| {
-                // `add_disk` takes a removed disk, so the store first releases whatever it has of a failed one.
-                self.store.remove_disk(disk, true).map_err(|error| error.to_string())?;
-                let (now_unix_s, _) = self.clock.wall().timespec();
-                self.store
-                    .add_disk(disk, state, now_unix_s.unsigned_abs() + DUPLICATES_KEPT_S)
-                    .map_err(|error| format!("{}: {error}", disk.root().display()))
-            });
+        let added =
+            self.disk_set.claim(&SystemEntropy, disk.root()).map_err(|error| error.to_string()).and_then(
+                |()| {
+                    // `add_disk` takes a removed disk, so the store first releases whatever it has of a failed one.
+                    self.store.remove_disk(disk, true).map_err(|error| error.to_string())?;
+                    let (now_unix_s, _) = self.clock.wall().timespec();
+                    self.store
+                        .add_disk(disk, state, now_unix_s.unsigned_abs() + DUPLICATES_KEPT_S)
+                        .map_err(|error| format!("{}: {error}", disk.root().display()))
+                },
+            );
         if let Err(reason) = added {
             disk.set_unusable(before, &reason);
             self.close(disk);

@@ -63,10 +63,15 @@ struct Listed<'a> {
 }
 
 impl Selection {
-    fn locks(&self, access: &Access<'_>, on_local_path: OnLocalPath) -> anyhow::Result<(Vec<Lock>, Unanswered)> {
+    fn locks(
+        &self,
+        access: &Access<'_>,
+        on_local_path: OnLocalPath,
+    ) -> anyhow::Result<(Vec<Lock>, Unanswered)> {
         let cells = access.cells()?;
         // A program locks the file that a symbolic link leads to.
-        let resolve = |path| access.follow(access.resolve(path, on_local_path)?).map(|object| object.stat.ino());
+        let resolve =
+            |path| access.follow(access.resolve(path, on_local_path)?).map(|object| object.stat.ino());
         let inode = self.path.as_deref().map(resolve).transpose()?.or(self.inode);
         // An inode's or a session's id contains its cell, so only that cell is asked, unless `--cell` selects one.
         // Without either id, all cells are asked.

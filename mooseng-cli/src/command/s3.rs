@@ -118,7 +118,8 @@ fn create(masters: &Masters, args: &CreateArgs) -> Result<()> {
     let mut accounts = System::default();
     let number = |text: &str| text.parse().ok().filter(|id| *id < u32::MAX);
     let (known_uid, primary_gid) = accounts.user(&args.user).unzip();
-    let uid = number(&args.user).or(known_uid).context("this machine has no such user: give --user a number")?;
+    let uid =
+        number(&args.user).or(known_uid).context("this machine has no such user: give --user a number")?;
     let gid = args.group.as_deref().map_or(primary_gid, |name| number(name).or_else(|| accounts.group(name)));
     let gid = gid.context("this machine does not know the group: give --group a number")?;
     let request =

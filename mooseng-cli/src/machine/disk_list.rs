@@ -184,8 +184,9 @@ mod tests {
 
     #[test]
     fn further_server_comes_with_its_first_disk_and_goes_with_its_last() {
-        let edit =
-            |text: &str, disk, should_be_listed| with_disk(text, 100, Path::new(disk), should_be_listed).unwrap().unwrap();
+        let edit = |text: &str, disk, should_be_listed| {
+            with_disk(text, 100, Path::new(disk), should_be_listed).unwrap().unwrap()
+        };
         let one = with_server("disks = ['/a'] # bay", &server("ssd", 100, "/b")).unwrap();
         let entry = r#"  { labels = ["ssd"], port_offset = 100, disks = ["/b"] },"#;
         assert_eq!(one, format!("disks = ['/a'] # bay\nfurther_servers = [\n{entry}\n]\n"));

@@ -72,7 +72,11 @@ impl Confinement {
                 return Err(ClientError::Rejected { what: WHAT, message: last_error });
             }
             if waited >= time_limit {
-                return Err(ClientError::GaveUp { what: WHAT, after_ms: waited.as_millis() as u64, last: last_error });
+                return Err(ClientError::GaveUp {
+                    what: WHAT,
+                    after_ms: waited.as_millis() as u64,
+                    last: last_error,
+                });
             }
             clock.sleep(RETRY_PAUSE);
         }

@@ -84,7 +84,10 @@ impl Schedule {
     fn schedule(&mut self, inode: InodeId, lane: Lane, due: Duration) -> bool {
         match self.files.get(&inode).copied() {
             Some(None) => {
-                self.rescheduled.entry(inode).and_modify(|earliest| *earliest = due.min(*earliest)).or_insert(due);
+                self.rescheduled
+                    .entry(inode)
+                    .and_modify(|earliest| *earliest = due.min(*earliest))
+                    .or_insert(due);
                 return false;
             }
             // A stalled file keeps its retry time, and a file is never postponed within its lane.

@@ -56,7 +56,7 @@ impl FjallStore {
         let items = tree.approximate_len().max(1) as u64;
         let tombstones = tree.tombstone_count();
         // Each tombstone is an item itself, and hides one more.
- let live_bytes = tree.disk_space() / items * items.saturating_sub(2 * tombstones);
+        let live_bytes = tree.disk_space() / items * items.saturating_sub(2 * tombstones);
         if tombstones * ITEMS_PER_TOMBSTONE < items || live_bytes >= free_bytes {
             return Ok(());
         }
@@ -71,7 +71,7 @@ impl FjallStore {
     fn delete_replaced_tables(&self) -> Result<Option<u64>, fjall::Error> {
         for _ in 0..IDLE_POLLS_MAX {
             // Every reader holds a reference to the engine, so a count of 1 means that there is none.
- let idle = self
+            let idle = self
                 .lock()
                 .as_ref()
                 .filter(|engine| Arc::strong_count(engine) == 1)

@@ -126,8 +126,8 @@ fn grant_copies(
     let has_failed_server = current.iter().any(|server| servers.failed.contains(server));
     // A repeated request keeps the version. A new one would fence the holder's own writes that are in flight.
     if row.lease == Some(session) && !has_failed_server && !servers.renew {
- // A cut may have suspended the lease while its session was lapsed.
- suspension::end(tables, chunk);
+        // A cut may have suspended the lease while its session was lapsed.
+        suspension::end(tables, chunk);
         return Ok(grant_reply(tables, chunk, &row, Age::Existing, attr));
     }
 
@@ -386,8 +386,8 @@ fn create_chunk(
     tables.set_lease(chunk, &mut row, Some(session));
     tables.put_chunk(chunk, &row);
     // A patch over a shared chunk is later merged into a new chunk, its *successor*, whose id is reserved now.
- if let Some(base) = &row.below
- && tables.shared_chunks().supports_integrity()
+    if let Some(base) = &row.below
+        && tables.shared_chunks().supports_integrity()
         && tables.shared_chunks().is_shared_chunk(base.chunk)
     {
         tables.shared_chunks_mut().reserve_successor(chunk);

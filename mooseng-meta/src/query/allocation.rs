@@ -45,7 +45,8 @@ impl Namespace<'_> {
         let inline = inline_data(tables, inode, first);
         let mut map = DataMap { is_inline: !inline.is_empty(), ..DataMap::default() };
         map.add(first, &inline, size);
-        for (chunks_read, (index, chunk)) in tables.chunks_from(inode, first, CHUNKS_MAX + 1).into_iter().enumerate()
+        for (chunks_read, (index, chunk)) in
+            tables.chunks_from(inode, first, CHUNKS_MAX + 1).into_iter().enumerate()
         {
             if chunks_read == CHUNKS_MAX || map.data.len() >= RANGES_MAX {
                 map.next = Some(index.start());

@@ -25,7 +25,7 @@ impl Confinement {
             return Self { root, ..own };
         }
         // `pinned` lists the directories on the path to the junction.
- let is_inside_export = |junction: &&Junction| {
+        let is_inside_export = |junction: &&Junction| {
             export.cell == CellId::ROOT && junction.pinned().any(|inode| inode == root)
         };
         match map.junction_of(cell).filter(is_inside_export) {
@@ -33,7 +33,7 @@ impl Confinement {
                 Self { root: cell.root(), ..own }
             }
             // The permissions of a directory above the cell hide it. The sessions stay writable, so that they can save
- // the data that they accepted before.
+            // the data that they accepted before.
             Some(_) => Self { root: nowhere(cell), ..own },
             None => Self { root: nowhere(cell), read_only: true, ..own },
         }

@@ -33,7 +33,11 @@ impl Cuts<'_> {
     #[must_use]
     pub fn snapshots_pinning(self, at: ExtentId) -> Vec<SnapshotId> {
         let found = self.tables.chunk_at(at.0, at.1);
-        found.iter().flat_map(|(chunk, row)| self.pins_on(*chunk, row)).map(|(snapshot, _)| snapshot).collect()
+        found
+            .iter()
+            .flat_map(|(chunk, row)| self.pins_on(*chunk, row))
+            .map(|(snapshot, _)| snapshot)
+            .collect()
     }
 
     /// Returns the clone that is being made of an extent.

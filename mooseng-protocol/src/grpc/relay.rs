@@ -84,7 +84,8 @@ impl Relay {
         let token = headers.get(http::header::AUTHORIZATION).map(http::HeaderValue::as_bytes);
         // The certificate of another role grants nothing, but its holder may have a token, which then decides alone.
         // Without a token the certificate stays, so that `admit` refuses its role.
-        let has_other_role = certificate.as_ref().is_some_and(|identity| identity.subject.role != Role::Admin);
+        let has_other_role =
+            certificate.as_ref().is_some_and(|identity| identity.subject.role != Role::Admin);
         if has_other_role && token.is_some() {
             certificate = None;
         }

@@ -141,7 +141,9 @@ pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<ExitC
 }
 
 pub(super) fn change(target: &Target, args: &ChangeArgs) -> anyhow::Result<ExitCode> {
-    let Some(current) = fetch_classes(target, &args.name)?.pop() else { bail!("unknown class {}", args.name) };
+    let Some(current) = fetch_classes(target, &args.name)?.pop() else {
+        bail!("unknown class {}", args.name)
+    };
     let mut definition = current.definition;
     args.class.apply(&mut definition)?;
     if let Some(keep) = &args.keep {

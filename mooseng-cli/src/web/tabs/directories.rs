@@ -73,7 +73,8 @@ pub(super) fn fetch(
     });
     let mut entries = Vec::new();
     for batch in part.kept.chunks(CALLS_AT_ONCE) {
-        let ask = |entry: &pb::DirEntry| call_with_retries(&masters, &pb::GetUsageRequest { inode: entry.inode });
+        let ask =
+            |entry: &pb::DirEntry| call_with_retries(&masters, &pb::GetUsageRequest { inode: entry.inode });
         for (entry, usage) in batch.iter().zip(admin::in_parallel(batch, ask)) {
             let usage = match usage {
                 Ok(usage) => usage,

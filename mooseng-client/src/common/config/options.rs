@@ -141,8 +141,9 @@ impl ClientOptions {
                 .and_then(|named| config::masters(&named.masters))
                 .unwrap_or_default();
             let is_same_cluster = options.config.masters.iter().any(|master| in_file.contains(master));
-            options.source_file =
-                file.filter(|path| is_same_cluster && path.is_file()).and_then(|path| std::path::absolute(path).ok());
+            options.source_file = file
+                .filter(|path| is_same_cluster && path.is_file())
+                .and_then(|path| std::path::absolute(path).ok());
             Ok(options)
         };
         match file {

@@ -55,7 +55,8 @@ impl Changes {
     /// Whether the reply to a request made at `requested_at` may lack a change of this object.
     pub(crate) fn is_since(&self, inode: InodeId, requested_at: RequestStamp, now: Duration) -> bool {
         let is_too_old = now.saturating_sub(requested_at.at) >= self.retention;
-        let changed_at = self.stamps.iter().filter_map(|stamps| stamps.get(&inode)).copied().fold(self.all, u64::max);
+        let changed_at =
+            self.stamps.iter().filter_map(|stamps| stamps.get(&inode)).copied().fold(self.all, u64::max);
         is_too_old || changed_at >= requested_at.stamp
     }
 }

@@ -37,8 +37,10 @@ impl Locks {
     pub(crate) fn records(&self, inode: InodeId) -> Vec<Record> {
         let mut records = Vec::new();
         for (key, (_process, programs)) in &self.fenced {
- let (file, owner) = *key;
- if file != inode { continue; }
+            let (file, owner) = *key;
+            if file != inode {
+                continue;
+            }
             let status =
                 if self.forfeited.contains(key) { OwnerStatus::Forfeited } else { OwnerStatus::Fenced };
             records.extend(programs.iter().map(|program| Record::Owner(inode, owner, *program, status)));

@@ -109,9 +109,7 @@ impl Pending {
                 Err(error) => return Err(error),
             }
             let is_complete = self.payload.as_ref().is_some_and(|payload| self.filled == payload.len());
-            if is_complete
-                && let (Some(reply), Some(payload)) = (self.reply.take(), self.payload.take())
-            {
+            if is_complete && let (Some(reply), Some(payload)) = (self.reply.take(), self.payload.take()) {
                 return Ok(Some((reply, Bytes::from_owner(payload))));
             }
             if self.stream.reader().has_buffered() {

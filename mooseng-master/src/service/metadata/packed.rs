@@ -122,7 +122,7 @@ pub(in crate::service) fn reply(
     let chain = cluster.registry.chain(writer, first, &row.servers, now.mono);
     if chain.len() < row.servers.len() {
         // A server that was removed from the cluster will not return. Any other may yet register with this leader.
- let is_forgotten = |id: &ServerId| state.servers().iter().all(|known| known.server != *id);
+        let is_forgotten = |id: &ServerId| state.servers().iter().all(|known| known.server != *id);
         return Err(if row.servers.iter().any(is_forgotten) {
             FsError::NoSpace.into()
         } else {

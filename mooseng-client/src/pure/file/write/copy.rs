@@ -164,8 +164,9 @@ pub(crate) fn is_in_memory(file: &File, offset: u64, length: u64) -> bool {
 /// replaced, returns the job without ending it: it is then unknown which copies have the piece.
 pub(crate) fn finish(file: &mut File, job: CopyJob, mtime: TimeNs, now: Duration) -> Option<CopyJob> {
     let identity = job.write.grant.chunk.identity();
-    let is_grant_current =
-        file.lease(job.write.lease).is_some_and(|lease| lease.is_newest(identity) && !lease.may_be_recreated());
+    let is_grant_current = file
+        .lease(job.write.lease)
+        .is_some_and(|lease| lease.is_newest(identity) && !lease.may_be_recreated());
     if !is_grant_current {
         return Some(job);
     }
