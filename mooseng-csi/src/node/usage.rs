@@ -18,7 +18,6 @@ pub(super) fn of(volume: &OwnedFd) -> Result<[wire::Usage; 2], Status> {
     let around = rustix::fs::fstatvfs(volume).map_err(io::Error::from).during("get the volume's usage")?;
     let status =
         own_quota(volume).map_err(|error| Status::unavailable(format!("get the volume's quota: {error}")))?;
-    // The volume's own quota counts only if it has both a limit and a use.
     let own = status.and_then(|quota| quota.limit.zip(quota.used));
     let bytes = [around.f_blocks, around.f_bfree, around.f_bavail]
         .map(|blocks| blocks.saturating_mul(around.f_frsize));

@@ -38,7 +38,7 @@ impl Pages {
 
     /// Maps a huge page, if available, and splits it into slices of `length` bytes: the first and the rest. It is
     /// physically contiguous, so a disk transfers a slice in one request. With normal pages, each page is a separate
-    /// segment of the request, and few disks accept the 256 segments of 1 MiB.
+    /// segment of the request, and few disks accept the 256 segments that 1 MiB would need.
     ///
     /// # Panics
     /// As [`Pages::new`].

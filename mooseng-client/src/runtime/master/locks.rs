@@ -28,7 +28,7 @@ impl LockRequests<'_> {
     /// Sends the requests of jobs: one of any kind, or several that return delegations.
     pub(crate) fn send_lock_jobs(&self, jobs: &[Job]) -> Result<Outcome> {
         // Programs that wait or poll for a lock would use up a limit on requests, and so hold up the lock's holder.
-        // Only a request that succeeds is therefore charged.
+        // A request is therefore charged only if it is executed or brings a delegation.
         let outcome = Payer::Exempt.run(|| self.request_locks(jobs))?;
         if matches!(outcome, Outcome::Granted | Outcome::Delegated) {
             self.masters.throttle().charge(Resource::Requests, 1);

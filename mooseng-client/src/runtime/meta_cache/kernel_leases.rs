@@ -224,8 +224,8 @@ impl AwaitedInvalidation {
     fn wait(&self) {
         let RecalledInodes { open, longest_wait, .. } = &self.recalled;
 
-        // The pass is awaited before the pages. It makes the kernel ignore the length that a short read implies, and
-        // the kernel would then keep that read's page.
+        // The pages are dropped after the pass. The pass makes the kernel ignore the length that a short read implies,
+        // but the kernel keeps that read's page.
         while !open.is_empty() && !self.meta_cache.await_pass(self.pass, DEADLOCKED) {
             if longest_wait() >= DEADLOCKED || self.meta_cache.now() >= self.deadline {
                 break;

@@ -176,8 +176,8 @@ impl Log {
             return None;
         }
         let segments = self.segments.try_lock()?;
-        // Only the writer thread prepares spare segments, a step after each batch. It gets the batches until one is
-        // ready.
+        // Only the writer thread prepares spare segments, a step after each batch. It gets the batches until a
+        // spare is ready, or the disk has no space for one.
         segments.is_prepared().then_some(DirectWriter { log: self, segments })
     }
 

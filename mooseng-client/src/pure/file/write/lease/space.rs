@@ -62,8 +62,7 @@ impl File {
 }
 
 impl WriteLease {
-    /// Records a full server, which the next grant request will report. Returns `false` if the leader has just found no
-    /// space.
+    /// Records a full server for a grant request to report. Returns `false` if the leader has just found no space.
     pub(super) fn ask_for_space(&mut self, server: ServerId, now: Duration) -> bool {
         if let Shortage::Refused(until) = &mut self.shortage {
             let refused_until = *until.get_or_insert(now + REFUSAL_LASTS);
