@@ -14,8 +14,8 @@ use crate::time::Now;
 const UNKNOWN: i64 = i64::MIN;
 /// In place of an offset: the leader is of a release that does not state its time.
 const UNSTATED: i64 = i64::MIN + 1;
-/// While a restore of the masters is unconfirmed, their heartbeat replies put deletions on *hold*. The hold outlasts
-/// the last such reply by this time, in which the masters may be restored again.
+/// While a restore or forced recovery of the masters is unconfirmed, their heartbeat replies put the quarantine's
+/// expiry on *hold*. The hold outlasts the last such reply by this time, in which the masters may be restored again.
 const HOLD: Duration = Duration::from_secs(3600);
 
 /// The relation of the leader's time to this machine's clocks.

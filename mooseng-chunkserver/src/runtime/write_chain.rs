@@ -195,7 +195,7 @@ impl WriteChain {
     /// Returns the error for a next server whose name has no known address.
     fn unresolved(&self, next: &pb::ServerAddress) -> CallError {
         let error = fault(ChunkCause::Unreachable, format!("the lookup of {} has failed", next.address));
-        // If this server has not reached a master either, its own name lookup is at fault. The error then names no
+        // If this server has not reached a master either, its own name lookup is suspect. The error then names no
         // server, so that the client drops this one from the chain, and not the healthy next one.
         if self.has_found_master.load(Ordering::Relaxed) {
             blame(ServerId::from_raw(next.server), error)

@@ -227,7 +227,7 @@ impl ScrubSchedule {
         let evenly = divided(period, done + remaining);
         let time_left = period.saturating_sub(Duration::from_secs(now.unix_s.saturating_sub(started_unix_s)));
         let shortest = evenly / SPEEDUP_MAX;
-        // This copy gets an equal share of the time left, but at most twice the even pace, in case the clock was wrong.
+        // This copy gets an equal share of the time left, but at most twice `evenly`, in case the clock was wrong.
         // It pauses only for `shortest`, and saves the remainder for the next rest.
         let share = divided(time_left.saturating_sub(self.ahead), remaining).clamp(shortest, evenly * 2);
         self.ahead += share.saturating_sub(shortest);

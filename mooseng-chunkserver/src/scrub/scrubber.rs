@@ -222,7 +222,7 @@ impl Scrubber {
             Ok(status) => verification.report(status),
             Err(error) => {
                 tracing::warn!(%error, "failed to verify a copy");
-                // The copy was lost earlier, and the leader may not know that.
+                // The copy may have been lost earlier, without the leader knowing.
                 if matches!(error, StoreError::NotFound { .. } | StoreError::Broken { .. }) {
                     events.record(verification.replica(), CopyEvent::Lost);
                 }

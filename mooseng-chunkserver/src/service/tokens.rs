@@ -49,8 +49,8 @@ impl Tokens {
     ) -> Result<(), CallError> {
         let is_void = match self.presenter {
             Presenter::Writer => store.voided_tokens.contains(token, now_unix_s),
-            // A forwarded piece is checked only against ended leases. Otherwise one that needs longer on a slow link than
-            // the time between two voidings would never be accepted.
+            // A forwarded piece is checked only against ended leases. Otherwise one that needs longer on a slow link
+            // than the time between two voidings would never be accepted.
             Presenter::ChainLink => store.voided_tokens.has_ended(token),
         };
         if is_void {

@@ -85,7 +85,7 @@ impl Store {
                 Phase::Absent | Phase::Gone => index.remove(chunk.id()),
             }
         }
-        // A failed disk must lose its mount marker, which `ChunkDisk::close` leaves once the state is `Removed`.
+        // A failed disk must lose its mount marker, and `ChunkDisk::close` keeps that once the state is `Removed`.
         if has_failed {
             self.close_disk(disk);
         }

@@ -1,8 +1,8 @@
 //! The sidecar format: identity and state in one sector, block checksums in a separate page.
 //! `docs/formats/chunk-file.md` gives the layout and rationale.
 //!
-//! The header also stores the *origin* from the token that created the copy, or 0 for none. An origin distinguishes two
-//! uncommitted chunks that got the same id around a restore of the masters.
+//! The header also stores the *origin* from the token that created the copy, or 0 for none. An origin distinguishes a
+//! new chunk from an older one whose id restored masters have given out again.
 
 use mooseng_protocol::pb::ShardEncoding;
 use mooseng_types::{BLOCKS_PER_CHUNK, ChunkId, ChunkVersion, ClusterId, ReplicaId};

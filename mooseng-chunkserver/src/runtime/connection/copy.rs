@@ -59,7 +59,7 @@ pub(super) fn serve(
     });
     let data = match read {
         Ok(data) => data,
-        // This is no error reply, after which the client would have to assume that some writes have happened.
+        // Unlike an error, this reply assures the client that nothing was written.
         Err(error) => return Ok(pb::CopyRangeReply { copied: false, reason: error_chain(&error) }),
     };
     let writes = copy.writes(&data, |length| service.copier.memory.take_unbounded(length))?;

@@ -1,5 +1,6 @@
 //! Serves the reads of a group of small files, with one job on each disk concerned. A read that fails leaves its entry
-//! in the reply empty; the client learns the reason from a single read. Only an invalid token fails the whole group.
+//! in the reply empty; the client learns the reason from a single read. An invalid token or request fails the whole
+//! group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

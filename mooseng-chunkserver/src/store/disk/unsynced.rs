@@ -78,7 +78,8 @@ impl ChunkDisk {
         file: &dyn DiskFile,
         sector: &mut [u8; HEADER_SIZE],
     ) -> io::Result<Result<Header, String>> {
-        // If the copy has a create-intent record, this dirty header stands in for one that is missing or incomplete.
+        // If the copy has a create-intent record, this dirty header stands in for one that was never written, and for a
+        // clean one whose table does not match.
         let logged = self.create_log.version(replica).map(|version| Header {
             part: replica,
             version,
