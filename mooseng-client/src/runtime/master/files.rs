@@ -102,8 +102,8 @@ impl FileRequests<'_> {
         } else {
             self.masters.retry
         };
-        // The leader refuses with `LeaseHeld` to drop a failed server that has a region's last copy. If that can happen,
-        // the wait is short, so that the file tries the server again, which may be back.
+        // The leader refuses with `LeaseHeld` to drop a failed server that has a region's last copy. If that can
+        // happen, the wait is short, so that the file tries the server again, which may be back.
         let may_drop_last_copy = timers.is_wan() && !params.failed.is_empty();
         let limit = Limits {
             total,
