@@ -14,8 +14,8 @@ pub const CELLS_MAX: usize = 256;
 pub const JUNCTION_DEPTH_MAX: usize = 16;
 /// Maximum number of voters of a cell.
 pub const CELL_VOTERS_MAX: usize = 16;
-/// An inode id consists of a cell and a *count*. Each cell of a junction has a slot, and allocates counts from `slot <<
-/// SLOT_SHIFT` up to the start of the next slot, so that no two of them allocate the same count.
+/// An inode id consists of a cell and a *count*. Each cell of a junction has a slot, so that no two of them allocate
+/// the same count. A cell allocates from `slot << SLOT_SHIFT` up to the start of the next slot.
 pub const SLOT_SHIFT: u32 = 40;
 
 /// How the cells of a junction relate to each other.

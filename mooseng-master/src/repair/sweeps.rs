@@ -102,7 +102,7 @@ impl Sweeps {
     }
 
     /// Requests a sweep of the scope's chunks below `end`. One that is under way keeps its position if that is below
-    /// `end`, and visits the chunks before it afterwards.
+    /// `end`, and visits the chunks before it afterwards. A queued `Ageing` or `Files` sweep is left as it is.
     fn request_below(&mut self, scope: Scope, end: ChunkId, standing: Option<Availability>) {
         match self.queue.iter_mut().find(|sweep| sweep.scope == scope) {
             Some(_) if matches!(scope, Scope::Ageing | Scope::Files) => {}

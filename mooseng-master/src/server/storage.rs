@@ -38,8 +38,8 @@ impl Server {
     }
 
     /// Passes a snapshot to the core. If the cell's store is damaged or missing, makes the snapshot's store the current
-    /// one and restarts the master instead. The start replays the log from the snapshot on, and then removes the old
-    /// store.
+    /// one and restarts the master instead, or drops the snapshot if it is outdated. The start replays the log from the
+    /// snapshot on, and then removes the old store.
     pub(super) fn snapshot_arrived(
         &mut self,
         now: Now,

@@ -215,8 +215,8 @@ impl AttrCommand {
                     Some(_) => view.dropping_privileges(*inode),
                     None => Vec::new(),
                 };
-                // A truncation drops the file's set-ID bits. A mode in the same change must not bring back those that
-                // confer an identity which the session lacks.
+                // A truncation drops the set-ID bits that the session may not keep. A mode in the same change must not
+                // bring back those that confer an identity which the session lacks.
                 let foreign = view.apply_rule(*inode, &row, |actor, attr, _| actor.foreign_set_id_bits(attr));
                 let dropped = if change.size.is_some() { foreign.unwrap_or(0) } else { 0 };
                 let change = SetAttr { mode: change.mode.map(|mode| mode & !dropped), ..change };

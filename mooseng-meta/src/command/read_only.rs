@@ -50,8 +50,8 @@ impl Command {
             Self::Name(NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }) => {
                 is_local_entry(tables, *parent, name)
             }
-            // A frozen cell is handing the role of primary to another. It still accepts locks, because the handover may
-            // be aborted. If the handover completes, the mount fences their holder.
+            // A frozen cell is handing the role of primary to another, or is a member that is being removed. It still
+            // accepts locks, because either may be aborted. If a handover completes, the mount fences their holder.
             Self::Lock(_)
                 if tables.role.stage == RoleStage::Frozen
                     && tables.format_version >= FormatVersion::RESILIENCE =>

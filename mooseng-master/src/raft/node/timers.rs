@@ -51,8 +51,8 @@ impl TickRate {
         Self { configured: config.election, credit: Duration::ZERO }
     }
 
-    /// Counts one tick of the node. Returns whether the library ticks too, which it does for the fraction `configured /
-    /// election` of all ticks, and at most once for each.
+    /// Counts one tick of the node. Returns whether the library ticks too, which it does at most once for each. It
+    /// ticks for the fraction `configured / election` of all ticks.
     pub(super) fn tick(&mut self, election: Duration) -> bool {
         self.credit += self.configured;
         let rest = self.credit.checked_sub(election);

@@ -15,8 +15,8 @@ pub(in crate::service) struct Unreached {
     /// The kind of message that must arrive to show a return: `Request` if any witness's requests were missing. `None`
     /// if there is no fault.
     missing: Option<Contact>,
-    /// The machines that reached this master despite the fault, and so prove nothing. A client on any other machine
-    /// counts as returned, because it may be a witness that has restarted with a new id.
+    /// The machines that reached this master despite the fault, where only a witness counts as returned. A client on
+    /// any other machine counts as returned, because it may be a witness that has restarted with a new id.
     unaffected: BTreeSet<Machine>,
     returned: BTreeSet<Machine>,
 }

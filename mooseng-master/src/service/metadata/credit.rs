@@ -48,9 +48,9 @@ fn recall(call: &mut Call<'_>, state: &MetaState, request: &CreditRequest) {
     }
 }
 
-/// Sets `request.unlinked_bytes` to the bytes of the files that are open and unlinked, and decides whether the request
-/// fits its quota. Those bytes matter to a request for inodes too, because the surplus that is granted with it includes
-/// bytes.
+/// Sets `request.unlinked_bytes` to the bytes of the other open, unlinked files under its quota, and decides whether
+/// the request fits its quota. Those bytes matter to a request for inodes too, because the surplus that is granted with
+/// it includes bytes.
 ///
 /// A client reports a close late. So if the request would fit without the files that may be closed already, the result
 /// is `Shortage::Held`, on which the client asks again.

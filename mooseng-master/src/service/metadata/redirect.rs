@@ -1,7 +1,7 @@
 //! Redirects reads to another cell.
 //!
-//! If this cell cannot supply a chunk, it asks the other cells of its directory, the mirrors or members. One that has the
-//! same content *offers* its copies, and the reader gets their locations.
+//! If this cell cannot supply a chunk, it asks the other cells of its directory, the mirrors or members. One that has
+//! the same content *offers* its copies, and the reader gets their locations.
 
 use std::time::Duration;
 

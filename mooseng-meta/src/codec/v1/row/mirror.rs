@@ -35,7 +35,7 @@ impl Writer {
         self.gaps(round.has_conflict, round.omitted);
     }
 
-    /// Writes what a round has left out: whether it has skipped files, and the counts of omitted files if there are
+    /// Writes what a round has left out: whether it has skipped a record, and the counts of omitted files if there are
     /// any.
     fn gaps(&mut self, has_skipped: bool, omitted: Omitted) {
         self.u8(u8::from(has_skipped) | if omitted.any() { HAS_OMITTED } else { 0 });

@@ -1,4 +1,4 @@
-//! Encoding of the rows of table `U`, which holds the totals of directories.
+//! Encoding of the totals of directories, in table `U`.
 
 use bytes::Bytes;
 use mooseng_types::ClassId;
