@@ -25,7 +25,7 @@ enum Activity {
 
 pub(crate) struct Connection {
     activity: Mutex<Activity>,
-    /// `Some` until `close` has been called. It then no longer counts as idle, so it is not chosen twice.
+    /// `Some` until `close` has been called. The connection then no longer counts as idle, so it is not chosen twice.
     may_close: Mutex<Option<()>>,
     /// Notifies the connection's task that it has to close.
     pub(crate) closing: Notify,

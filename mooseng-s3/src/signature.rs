@@ -1,6 +1,6 @@
 //! Finds and verifies a request's signature. Pure.
 //!
-//! Versions 2 and 4 are those of AWS's signature scheme. Version 2 is accepted here only in a presigned URL.
+//! Versions 2 and 4 are those of AWS's signature scheme. Version 2 is accepted only in a presigned URL or a form.
 
 mod version_2;
 mod version_4;

@@ -102,8 +102,8 @@ fn copy(job: &Job<'_>) -> Result<()> {
         SystemClock::default().sleep(PREDECESSOR_ENDS);
     }
     job.state.put(Table::Running, &[], &())?;
-    // The record states that no copy has an outdated class. If some may have one, it is written only below, after a
-    // pass without failures has checked them all.
+    // Recording the class names states that no copy has an outdated class. If some may have one, they are recorded only
+    // below, after a pass without failures has checked them all.
     if !job.checks_all_classes {
         job.classes.record_names(&job.state)?;
     }

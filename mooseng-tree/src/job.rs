@@ -149,7 +149,7 @@ pub(crate) fn require_success(status: schema::TreeJobReply) -> Result<schema::Tr
     }
 }
 
-/// Returns why a job has failed, or why the first object that it could not remove had to stay.
+/// Returns why a job has failed, or why it had to leave an object as it is. Only the first such object counts.
 pub(crate) fn problem(status: &schema::TreeJobReply) -> anyhow::Error {
     let error = anyhow!(io::Error::from_raw_os_error(status.errno.cast_signed()));
     if status.path.is_empty() { error } else { error.context(escape::raw_name(&status.path)) }

@@ -71,7 +71,7 @@ pub(crate) fn undo(wanted: &Object, kept: &Object, live: Entry<'_>, observer: &d
             free_name(&to, new_name).and_then(|()| rename((parent, aside), (&to, new_name)))
         });
         if let Err(error) = returned {
-            // The restore removes the directory under either name, so a failure of this rename is ignored.
+            // The restore can go on with the directory under either name, so a failure of this rename is ignored.
             rename((parent, aside), (parent, name)).ok();
             observer.notice(&format!(
                 "{} is restored as a copy, without any quota or export: {error}",

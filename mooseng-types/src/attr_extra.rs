@@ -111,8 +111,8 @@ impl Attr {
     pub fn with_allocated(self, bytes: Option<u64>) -> Self {
         match bytes {
             Some(bytes) => self.with_upper_bits(bytes.div_ceil(Self::BLOCK_BYTES).min(Self::BLOCKS_MAX) + 1),
-            // The upper bits are cleared only if they hold a count of blocks. Otherwise they hold the class, which
-            // stays.
+            // The upper bits are cleared only if they hold a count of blocks. Otherwise they may hold the class,
+            // which stays.
             None if self.allocated().is_some() => self.with_upper_bits(0),
             None => self,
         }

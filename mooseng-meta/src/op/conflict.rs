@@ -42,7 +42,7 @@ pub(crate) fn check(tables: &Tables, resolution: &Resolution) -> Result<(PathKey
 }
 
 /// Unlinks the discarded versions, and makes the kept one a new version, by a rename or an edit. Another region cannot
-/// have discarded that new version. Otherwise two regions that keep different versions would each delete the one that
+/// have discarded that new version. Without it, two regions that keep different versions would each delete the one that
 /// the other has kept.
 pub(crate) fn resolve(tables: &mut Tables, stamp: TimeNs, resolution: &Resolution) -> Result<Reply, FsError> {
     let (key, row) = check(tables, resolution)?;

@@ -3,7 +3,7 @@
 //! Each lease has its own chunk version. A server that missed a lease has an older version and is fenced off; a session
 //! whose lease ended cannot commit, because the version has advanced.
 //!
-//! `LeaseHeld` makes the client ask again, so it also stands for obstacles other than a lease that will pass.
+//! `LeaseHeld` makes the client ask again, so it also stands for temporary obstacles other than a lease.
 
 use mooseng_types::{
     Attributes, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FormatVersion,

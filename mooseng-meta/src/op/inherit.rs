@@ -46,7 +46,7 @@ pub(crate) fn bootstrap(
     must_be_heir(tables)?;
     let acls = [(AclKind::Access, &directory.access_acl), (AclKind::Default, &directory.default_acl)];
     let acls = acls.into_iter().filter(|(_, value)| !value.is_empty());
-    // There is no rollback, so the ACLs are validated before the first change.
+    // A refused command must change nothing, so the ACLs are validated before the first change.
     for (_, value) in acls.clone() {
         Acl::parse(value).map(drop)?;
     }

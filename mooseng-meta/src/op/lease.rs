@@ -43,8 +43,8 @@ pub(crate) fn end_with_session(tables: &mut Tables, chunk: ChunkId, mut row: Chu
 }
 
 /// Releases the session's leases on these chunks, skipping those it does not hold. A writer that failed to write all
-/// copies identically releases its lease without committing its version. Such a chunk is marked as `differs`, so that
-/// repair reconciles its copies.
+/// copies identically releases its lease without committing its version. If the chunk has an earlier commit, it is
+/// marked as `differs` (from `FormatVersion::ADMINISTRATION` on), so that repair reconciles its copies.
 pub(crate) fn release(
     tables: &mut Tables,
     session: SessionId,

@@ -14,7 +14,7 @@ use crate::tables::SessionTable;
 impl Confinement {
     /// Returns the confinement of an export's sessions in a cell. `root_state` is any copy of the root cell.
     ///
-    /// The sessions see the export's directory if it is in this cell, and the whole cell if that lies inside the export.
+    /// The sessions see the export's directory if it is in this cell, and the whole cell if that is inside the export.
     /// Otherwise their root is `nowhere`, an inode that does not exist, and they see nothing.
     #[must_use]
     pub fn of(export: &Export, cell: CellId, root_state: &MetaState) -> Self {
@@ -32,8 +32,8 @@ impl Confinement {
             Some(junction) if root_state.session_table().view(own, None).sees(junction.inode) => {
                 Self { root: cell.root(), ..own }
             }
-            // The permissions of a directory above the cell hide it. The sessions stay writable, so that they can save
-            // the data that they accepted before.
+            // The permissions of a directory above the cell hide it. The sessions do not become read-only, so that they
+            // can save the data that they accepted before.
             Some(_) => Self { root: nowhere(cell), ..own },
             None => Self { root: nowhere(cell), read_only: true, ..own },
         }

@@ -20,7 +20,7 @@ use crate::status::CallError;
 /// The round-trip time is the shortest of this many echoes.
 const ROUND_TRIPS: usize = 5;
 /// A test of the throughput sends for `LOAD_TIME`, or for `LOAD_ROUND_TRIPS` round trips if that is longer, because TCP
-/// needs those to reach its rate. It ends early after `LOAD_BYTES`.
+/// needs those to reach its rate. It ends early after `LOAD_BYTES`, or after twice `STEP_TIMEOUT`.
 const LOAD_TIME: Duration = Duration::from_millis(250);
 const LOAD_ROUND_TRIPS: u32 = 20;
 const LOAD_BYTES: usize = 256 << 20;
