@@ -129,8 +129,8 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// Serializes the data, and withholds its paths from a guest, which is a viewer without the token. All data leaves
-/// through this function.
+/// Serializes the data, and withholds its paths from a guest, which is a local user without the token. All data
+/// leaves through this function.
 fn reply(viewer: Viewer, data: &impl Serialize) -> Response {
     let json = match viewer {
         Viewer::Administrator => serde_json::to_string(data),

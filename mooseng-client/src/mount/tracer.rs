@@ -22,8 +22,8 @@ impl Tracer {
         Ok(Self { point })
     }
 
-    /// Returns the `TracePage` of a recording that begins at call number `from`. The mount records calls for as long as
-    /// it is asked every few seconds.
+    /// Returns a `TracePage` with a recording's calls from number `from` on. The mount records calls for as long as it
+    /// is asked every few seconds.
     pub fn page<R: prost::Message + Default>(&self, recording: u64, from: u64) -> Result<R, ControlError> {
         let name = format!("{TRACE}{recording}.{from}");
         let mut value = vec![0; VALUE_MAX];

@@ -56,7 +56,7 @@ pub(super) fn run(target: &Target, args: &DiffArgs) -> Result<()> {
         return print(snapshot.changes(other)?, args.json);
     };
     OnLocalPath::Note.check(&args.path)?;
-    // This fails if the path is in a cell without a leader, for which the mount below would wait.
+    // This fails if the path is in a cell whose leader has not reported recently, for which the mount could wait.
     Cells::open(target)?.silent_below(&args.path)?;
     let changes = PrivateMount::start(target, Access::ReadOnly)?.at(&rooted, |local| {
         super::path::refuse_links(&rooted, local)?;

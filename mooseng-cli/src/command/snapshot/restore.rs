@@ -62,7 +62,7 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> Result<()> {
     if trees.has_snapshot(&in_cell, &args.name)? {
         return restore_unmounted(args, &trees, &in_cell);
     }
-    // This fails if the path is in a cell without a leader, for which a mount would wait.
+    // This fails if the path is in a cell whose leader has not reported recently, for which a mount could wait.
     cells.silent_below(&args.path)?;
     // The path has no such snapshot of its own, so it must be looked up in the snapshot of a directory above it. Only a
     // mount can do that: the masters find a directory in a snapshot by its inode, not by its path.

@@ -152,7 +152,7 @@ impl<'a> Restorer<'a> {
             let status = admin::call_leader(&masters, &pb::ClusterStatusRequest {});
             status.is_ok_and(|status| status.level >= FormatVersion::INTEGRITY.raw().into())
         });
-        // Each call returns the outcomes of only the first requests, so the others are sent again.
+        // A call may handle only the first requests, so the loop continues with the rest.
         let mut rest = &requests[..];
         while !rest.is_empty() {
             let outcomes =

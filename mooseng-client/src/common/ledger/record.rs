@@ -68,7 +68,7 @@ pub(crate) struct LockUse {
     pub(crate) inode: InodeId,
     pub(crate) owner: LockOwner,
     pub(crate) handle: u64,
-    /// The kernel sends no `FLUSH` for this handle, so only its `RELEASE` shows that it was closed.
+    /// The handle gets no `FLUSH` and the call's descriptor is unknown, so only the `RELEASE` shows that it was closed.
     pub(crate) closes_silently: bool,
     /// An encoded descriptor whose close ends the locks, and whether the lock call used that descriptor.
     pub(crate) watched: Option<([u64; 2], bool)>,

@@ -17,7 +17,7 @@ use crate::library::operations::inode::OpenFile;
 use crate::library::posix::{Allocation, Cause, CellFs, Scope, check_same_cell, require};
 use crate::pure::chunk::PIECE_SIZE;
 
-/// The most that one read or write transfers. It is one piece, so a write that fails has written nothing.
+/// The most that one read or write transfers. It is one piece, so a write that fails is never a partial one.
 pub(super) const TRANSFER_MAX: usize = PIECE_SIZE as usize;
 /// The most that one copy transfers, as in Linux.
 const COPY_MAX: u64 = 1 << 31;

@@ -1,5 +1,5 @@
-//! An open file's state. A call that has timed out or was cancelled is *abandoned*: it goes on without its caller, and
-//! keeps this state alive. The file is released once, when the last such call has ended.
+//! An open file's state. A call that has timed out or was cancelled is *abandoned*: it may go on without its caller,
+//! and keeps this state alive. The file is released once, when the last such call has ended.
 
 use std::fmt;
 use std::sync::Arc;

@@ -67,7 +67,7 @@ pub(crate) struct Inode {
     pub(crate) has_skipped_flush: AtomicBool,
     /// [`File::foreign_changes`] when the masters last granted a lock.
     pub(crate) changes_at_lock: AtomicU64,
-    /// How often its handles were fenced: made to fail, because the file's locks were revoked.
+    /// How often its handles were fenced: made to fail, because the file's locks were revoked or lost.
     fences: AtomicU64,
     /// The file has been read, so the kernel may have pages that a mapping can change.
     pub(crate) was_read: AtomicBool,

@@ -40,7 +40,7 @@ impl LockUsers {
         }
     }
 
-    /// Checks the descriptors of a file on this thread: those of `caller`, and those of the owners that have locks.
+    /// Checks the descriptors of a file on this thread: those of `caller`, and of owners that have locks or are fenced.
     pub(super) fn check_descriptors(&self, inode: InodeId, caller: Option<LockOwner>) {
         self.release_closed(self.watched(inode, caller));
     }

@@ -52,7 +52,7 @@ pub(crate) type Position = Arc<AtomicU64>;
 pub(crate) struct ReadAhead {
     /// The most recently used stream is the last.
     streams: Vec<Stream>,
-    /// The key of the file's content when it was last read. Any change of the content gives it another key.
+    /// The key of the file's content when it was last read. It changes with the content, but not with a local append.
     content: Option<u64>,
     changed_at: Option<Duration>,
     /// Until this time the content counts as changing too often for prefetching.
