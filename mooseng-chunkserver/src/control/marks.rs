@@ -1,4 +1,4 @@
-//! Keeps a *mark* for each cell: the latest position in the cell's history that its leader has told this server.
+//! Keeps a *mark* for each cell: the latest position in the cell's history that its leader has sent to this server.
 //!
 //! The server sends the marks back to the masters. Masters that find a mark ahead of their own state thereby learn that
 //! they were restored from a backup (`docs/design/restore.md`).

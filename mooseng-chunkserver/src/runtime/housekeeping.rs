@@ -44,7 +44,7 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         for (number, running) in running.iter().enumerate() {
             probe_and_purge(service, number, running);
             start_compaction(service, number, &running.compacting);
-            // Until a leader has told its time, the clock may be wrong. A scrub pass with a wrong date would hide an
+            // Until a leader has sent its time, the clock may be wrong. A scrub pass with a wrong date would hide an
             // overdue one.
             if service.cluster_clock.has_leader_replied() {
                 start_scrubber(service, number);

@@ -53,7 +53,7 @@ impl From<health::Finding> for Finding {
 
 /// Returns all problems, errors first. Without a leader, these are the problems that the other masters can see.
 pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<Vec<Finding>> {
-    // The masters withhold the cluster's state from a client of an export. It can only be told that there is no leader.
+    // The masters withhold the cluster's state from a client of an export. It learns only whether there is a leader.
     anyhow::ensure!(
         !status.is_confined() || status.leader().is_none(),
         "a client of an export sees no health: ask on a master"

@@ -156,7 +156,7 @@ fn reconcile(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option
 /// Makes this copy authoritative. It must be verified, because any data it lacks is lost. Only one copy adopts a
 /// version; otherwise two differing copies could both pass for the chosen one.
 fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
-    // The reserved version can be used if it is still the last one granted, and no other copy was told to adopt it.
+    // The reserved version can be used if it is still the last one granted, and no other copy was asked to adopt it.
     let is_free = |reserved: &ReservedVersion| {
         reserved.version == view.granted && reserved.chosen.is_none_or(|chosen| chosen == server)
     };

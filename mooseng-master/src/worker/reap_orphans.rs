@@ -53,7 +53,7 @@ impl Worker for ReapOrphans {
             orphans.into_iter().collect()
         });
         // The open files of two kinds of sessions are unknown. An unconfirmed one is active, and may hold any orphan.
-        // An unlisted one, possibly lapsed, has never told this leader, and may hold the inherited ones. A session that
+        // An unlisted one, possibly lapsed, has never reported to this leader, and may hold the inherited ones. A session that
         // is confined to no export could hold any of those.
         let unconfirmed = round.sessions.unconfirmed();
         let unlisted = round.sessions.unlisted();

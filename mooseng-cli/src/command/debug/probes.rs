@@ -81,7 +81,7 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
         bundle.missed(&format!("the state of {}", master.name), "it does not reply");
     }
     let masters: Vec<&str> = replied.iter().map(|master| master.address.as_str()).collect();
-    // The queries get their masters from the environment and have no `--data`, so they must be told its admin key.
+    // The queries get their masters from the environment and have no `--data`, so they need the path of its admin key.
     let data_admin_key = match &target.data {
         Some(data) if target.master.is_empty() && target.cert_file.is_none() => Some(data.join(ADMIN_KEY)),
         _ => None,

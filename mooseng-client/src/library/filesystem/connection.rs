@@ -75,7 +75,7 @@ impl Connection {
         });
         let threads = Arc::clone(&connection.threads);
         let cells = Arc::clone(&connection.cells);
-        // No kernel caches pages here, so `start_locks` is told that no invalidation of them is ever deferred.
+        // No kernel caches pages here, so no invalidation of them is ever deferred.
         connection.namespace.on_open(Box::new(move |client| {
             threads.spawn("revocations", client.lock_caches.start_locks(Box::new(|_| false)))
         }))?;

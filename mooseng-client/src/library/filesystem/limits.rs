@@ -145,7 +145,7 @@ impl FileSystem {
                 "too many calls wait for the servers; try again later",
             ));
         }
-        // The outer error means that the wait has ended early, so the worker is told to stop.
+        // The outer error means that the wait has ended early, so the worker is interrupted.
         // The inner result is the call's.
         self.limits.wait(&receiver, || self.connection.guarded(|| ())).inspect_err(|_| token.raise())?
     }

@@ -49,7 +49,7 @@ pub type Exported = (Vec<Bytes>, Option<Bytes>);
 struct PendingAsk {
     ask: Ask,
     arrived: Duration,
-    /// Whether the subscriber has been told that the ask waits for a cut.
+    /// Whether the subscriber has been notified that the ask waits for a cut.
     is_notified: bool,
 }
 

@@ -132,7 +132,7 @@ impl SnapshotHandler<'_> {
             work.running.entry(token).and_modify(|job| job.not_before = now + PAUSE);
         }
 
-        // Clients are told of new quotas, and asked for the credit that the job lacks.
+        // Clients are notified of new quotas, and asked for the credit that the job lacks.
         let has_set_quotas = state.accounts().quota_summary().generation != work.quota_generation;
         let Some(notice) = quota_notice(state, job.short_of) else { return };
         if has_set_quotas {

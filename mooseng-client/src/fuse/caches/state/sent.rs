@@ -42,7 +42,7 @@ struct Summary {
     has_acl: bool,
 }
 
-/// What the last reply has told the kernel about an object.
+/// What the last reply to the kernel has said about an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Sent {
     /// `None` if nothing was sent, or if the record was lost.
