@@ -54,7 +54,8 @@ fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object
         // With `If-None-Match: *`, only one of several racing writers may succeed. Each therefore creates the
         // directory, which fails for all but one.
         let is_exclusive = call.header("if-none-match") == Some("*");
-        require!(!is_exclusive || expected.flatten().is_none(), PreconditionFailed, "The directory exists.");
+        let has_found_entry = matches!(expected, Some(Some(_)));
+        require!(!is_exclusive || !has_found_entry, PreconditionFailed, "The directory exists.");
         let is_new = is_exclusive || if_found(parent.metadata(place.name))?.is_none();
         if is_new {
             parent.create_dir(place.name)?;
@@ -154,7 +155,8 @@ fn remove(call: &Call, bucket: &FileSystem, key: &str, etags: Option<&str>) -> R
             remove_directory(&parent, place.name, &old)?;
         } else {
             // With a condition, the name is removed only if it still belongs to the file that was checked.
-            parent.replace(place.name, etags.map(|_| Some(old.stat)), None)?;
+            let expected = if etags.is_some() { Some(Some(old.stat)) } else { None };
+            parent.replace(place.name, expected, None)?;
         }
         Ok(())
     })
@@ -163,9 +165,10 @@ fn remove(call: &Call, bucket: &FileSystem, key: &str, etags: Option<&str>) -> R
 
 /// A directory with entries stays, but is no longer an object.
 fn remove_directory(parent: &FileSystem, name: &str, old: &Object) -> io::Result<()> {
+    let key_has_slash = true;
     match parent.remove_dir(name) {
         Err(error) if error.kind() != ErrorKind::DirectoryNotEmpty => Err(error),
-        Err(_) if old.suits(true) => {
+        Err(_) if old.suits(key_has_slash) => {
             let label = Label { is_implicit: true, settings: old.label.settings, ..Label::default() };
             label.attach(&parent.with_root(name)?, XattrMode::Any)
         }

@@ -45,9 +45,9 @@ impl DiskBalancer {
             Some((scanned_disk, last)) if scanned_disk == disk => Some(last),
             _ => None,
         };
-        // `copies` counts full chunks. Each copy is charged the most that it can hold, so many packed ones fit instead.
+        // The budget is in bytes. Each copy costs the most that it can hold, which is far less for a packed one.
         let mut budget = copies * CHUNK_SIZE;
-        let (mut replicas, remaining) = store.copies_after(disk, after, budget as usize / PACKED_BYTES_MAX);
+        let (mut replicas, total_after) = store.copies_after(disk, after, budget as usize / PACKED_BYTES_MAX);
         let mut fitting = 0;
         for replica in &replicas {
             let is_packed = store.disks[disk].has_record(*replica);
@@ -59,7 +59,7 @@ impl DiskBalancer {
             fitting += 1;
         }
         replicas.truncate(fitting);
-        let has_more = remaining > replicas.len() as u64;
+        let has_more = total_after > replicas.len() as u64;
         self.cursor = if has_more { replicas.last().map(|last| (disk, *last)) } else { None };
         self.until = now + TIMEOUT;
         self.marked = replicas.into_iter().filter_map(|replica| store.find(replica)).collect();

@@ -61,12 +61,12 @@ impl Server {
         Ok(session)
     }
 
-    /// Starts to read requests. `outcome` is the answer for those who asked the predecessor for an upgrade.
+    /// Starts to read requests. `upgrade_answer` is for those who asked the predecessor for an upgrade.
     pub(super) fn start(
         &self,
         session: Session<Adapter>,
         device: BorrowedFd<'_>,
-        outcome: String,
+        upgrade_answer: String,
     ) -> Result<()> {
         self.router.connect(device, session.as_fd())?;
         if self.namespace.ledger().is_inherited() {
@@ -75,7 +75,10 @@ impl Server {
         if let Some(supervisor) = self.supervisor.clone() {
             let asked = Arc::clone(&supervisor);
             let router = Arc::clone(&self.router);
-            router.succession.upgrades.connect(Box::new(move || asked.send_text(Kind::Upgrade, "")), outcome);
+            router
+                .succession
+                .upgrades
+                .connect(Box::new(move || asked.send_text(Kind::Upgrade, "")), upgrade_answer);
             supervisor.send_text(Kind::Serving, "");
             self.threads.spawn("supervised", move || follow_supervisor(&supervisor, &router))?;
         }
@@ -121,6 +124,7 @@ fn log_features(features: &[(&str, bool)]) {
     tracing::info!(release, on = names(true).join(","), off = names(false).join(","), "kernel features");
 }
 
+/// Obeys the supervisor. This never returns: once the channel closes, the process kills itself.
 fn follow_supervisor(supervisor: &Channel, router: &Arc<Router>) {
     while let Some((message, _)) = supervisor.receive() {
         match message.kind() {

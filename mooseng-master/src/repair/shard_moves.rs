@@ -15,7 +15,8 @@ fn is_good(state: &CopyState) -> bool {
 }
 
 impl Inspector<'_> {
-    /// Adds the transfer that brings a readable chunk closer to its goal, or else the obstacle.
+    /// Adds one of three results to the view of a readable chunk: a `transfer` that brings it closer to its goal, a
+    /// `clearing` transfer that makes room for a lost or leaving shard, or the `obstacle` that prevents a transfer.
     pub(super) fn move_misplaced_shard(
         self,
         chunk: ChunkId,
@@ -35,6 +36,7 @@ impl Inspector<'_> {
         if !is_steady || !has_rules(goal) || row.is_detached() {
             return;
         }
+        // `VACANT` takes the position of a lost or leaving shard.
         let staying = |(id, state): &(ServerId, CopyState)| {
             if is_good(state) && !view.leaving.contains(id) { *id } else { VACANT }
         };
@@ -60,28 +62,29 @@ struct Mover<'a> {
     chunk: ChunkId,
     view: &'a ShardView,
     places: ShardPlaces<'a>,
-    /// The strict goals of its holders.
+    /// The strict goals of the files and snapshots that hold the chunk.
     strict: Vec<Goal>,
 }
 
 impl Mover<'_> {
     /// Returns the shard that should move next and its possible targets, whose readiness is `worst` or better.
-    fn next_move(&self, worst: Readiness) -> Option<(usize, Vec<ServerId>)> {
+    /// From best to worst, a server is `Ready`, `Full` or `Down`.
+    fn next_move_tolerating(&self, worst: Readiness) -> Option<(usize, Vec<ServerId>)> {
         self.places.next_move(|shard, id| self.readiness(shard, id) <= worst)
     }
 
     fn transfer(&self) -> Option<(ServerId, ServerId)> {
-        let (shard, targets) = self.next_move(Readiness::Ready)?;
+        let (shard, targets) = self.next_move_tolerating(Readiness::Ready)?;
         Some((self.places.servers[shard], self.best(shard, targets)?))
     }
 
     fn obstacle(&self) -> Option<Obstacle> {
-        if self.next_move(Readiness::Full).is_some() {
+        if self.next_move_tolerating(Readiness::Full).is_some() {
             return Some(Obstacle::NoSpace);
         }
         let needs_server = !self.strict.is_empty()
             || self.places.needs_exchange()
-            || self.next_move(Readiness::Down).is_some();
+            || self.next_move_tolerating(Readiness::Down).is_some();
         needs_server.then_some(Obstacle::NoServer)
     }
 
@@ -90,14 +93,15 @@ impl Mover<'_> {
     fn clearing(&self) -> Option<(ServerId, ServerId)> {
         if self.strict.is_empty() {
             None
-        } else if self.next_move(Readiness::Down).is_some() {
+        } else if self.next_move_tolerating(Readiness::Down).is_some() {
             self.transfer().filter(|(from, _)| *from != VACANT)
         } else {
             self.drain_misplaced()
         }
     }
 
-    /// Moves a leaving shard that no server suits, if the goal is then met as well as now.
+    /// Moves a leaving shard that no server suits. Its present server must contribute nothing to the goal, so that any ready
+    /// server is as good.
     fn drain_misplaced(&self) -> Option<(ServerId, ServerId)> {
         let ShardPlaces { goal, registry, .. } = &self.places;
         let listed = &self.view.listed;
@@ -106,13 +110,14 @@ impl Mover<'_> {
         }
         let servers: Vec<ServerId> = listed.iter().map(|(id, _)| *id).collect();
         let misplaced = |servers: &[ServerId]| ShardPlaces::of(goal, servers, registry).misplaced().count();
-        let is_uncounted = |shard: &usize| {
+        let contributes_nothing = |shard: &usize| {
             let mut rest = servers.clone();
             rest[*shard] = VACANT;
             misplaced(&rest) == misplaced(&servers)
         };
-        let shard =
-            (0..servers.len()).filter(|shard| self.places.servers[*shard] == VACANT).find(is_uncounted)?;
+        let shard = (0..servers.len())
+            .filter(|shard| self.places.servers[*shard] == VACANT)
+            .find(contributes_nothing)?;
         let free = registry.iter().map(|(id, _)| id).filter(|id| !servers.contains(id));
         Some((
             servers[shard],
@@ -155,18 +160,19 @@ impl Mover<'_> {
         // `leaving` also names servers whose unlisted shard exceeds their region's limit. The region may have room for
         // just this shard, so a server that has received it does not count as leaving.
         let is_leaving = self.view.leaving.contains(&id) && !self.has_arrived(shard, id);
-        let has_room = |(rule, code)| {
+        // While regions are protected, each may hold only as many shards as the code can lose.
+        let region_has_room = || {
+            let Some(rule) = state.regions().protection() else { return true };
+            let Some(code) = places.goal.code() else { return true };
             let mut room = ShardRoom::new(rule, code);
             for other in places.others(shard) {
                 room.take(&other.place.region);
             }
             takes_data(rule, &server.place.region) && room.has(&server.place.region)
         };
-        // The last condition applies only while regions are protected: the server's region must then have room for the
-        // shard.
         server.mode_for(state.cells().home_region()) == ServerMode::Normal
             && !is_leaving
             && keeps_labels(&self.strict, self.view.listed[shard].0, id, registry)
-            && state.regions().protection().zip(places.goal.code()).is_none_or(has_room)
+            && region_has_room()
     }
 }

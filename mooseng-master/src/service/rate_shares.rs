@@ -20,7 +20,7 @@ use self::pool::Pool;
 #[derive(Debug)]
 pub(crate) struct Member<'a> {
     pub(crate) session: SessionId,
-    /// What a limit on all that it does may name, the narrowest first.
+    /// The subjects whose limits cover the whole client, the narrowest first.
     pub(crate) subjects: Vec<Subject>,
     /// A gateway also gets a share of each export.
     pub(crate) is_gateway: bool,
@@ -30,8 +30,9 @@ pub(crate) struct Member<'a> {
 /// The limits, and the demands on each.
 #[derive(Debug, Default)]
 pub(crate) struct Shares {
-    /// The version of the policy with which the limits were read.
+    /// The epoch and number of the policy with which the limits were read.
     version: Option<(u64, u64)>,
+    /// A subject has a pool for each resource that it limits, in the order of `Resource::ALL`.
     pools: BTreeMap<Subject, [Option<Pool>; 3]>,
 }
 

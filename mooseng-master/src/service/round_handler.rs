@@ -59,7 +59,9 @@ impl RoundHandler<'_> {
         }
         let role = group.state().role();
         // A change of the peers or of the role may turn a source into a former one, whose round must then be ended.
-        rounds.is_retired &= rounds.peers == peers && rounds.role == role;
+        if rounds.peers != peers || rounds.role != role {
+            rounds.are_former_sources_ended = false;
+        }
         rounds.peers = peers;
         rounds.role = role;
         self.source().tick_outbound(&mut rounds, group, map, now);

@@ -57,7 +57,7 @@ pub(super) struct Rounds {
     /// pulls.
     pub(super) is_retiring: bool,
     /// Whether the log is known to need no step for a former source.
-    pub(super) is_retired: bool,
+    pub(super) are_former_sources_ended: bool,
 }
 
 /// Why a proposal had no effect.

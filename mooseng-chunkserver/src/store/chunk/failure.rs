@@ -53,7 +53,7 @@ impl Chunk {
     pub(in crate::store) fn handle_error_unlocked(self: &Arc<Self>, error: StoreError) -> StoreError {
         let mut state = match self.lock_for_write() {
             Ok(state) => state,
-            // The error stays unhandled for now, but the next read meets it again.
+            // This call leaves the error unhandled. The next read meets it again.
             Err(busy) => return busy,
         };
         match self.handle_error::<()>(&mut state, Err(error)) {

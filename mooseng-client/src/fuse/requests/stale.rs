@@ -18,8 +18,9 @@ const THREADS_MAX: usize = 4096;
 const TRIES_FOR: Duration = Duration::from_secs(1);
 /// A retry may look its file up several times while other threads do too. Later lookups belong to other calls.
 const FILE_LOOKUPS_MAX: u8 = 8;
-/// The requests with which a retry may pass a rate limit: enough for a deep path, and fewer once it has found a regular file.
+/// How many requests of a retry are exempt from rate limits. They suffice for a deep path.
 const PASSES: u8 = 128;
+/// How many of them remain once the retry has found a regular file.
 const PASSES_AFTER_FILE: u8 = 2 * FILE_LOOKUPS_MAX;
 
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +78,8 @@ impl StaleRetries {
         threads.contains_key(&thread)
     }
 
-    /// Whether the thread's next lookup may be the last step before the retry uses its object.
+    /// Whether the thread's next lookup may be the last step before the retry uses its object. That ends after
+    /// `FILE_LOOKUPS_MAX` lookups of files, except for thread 0, which stands for all callers that are unknown.
     pub(crate) fn may_precede_use(&self, thread: u32) -> bool {
         self.0.lock().get(&thread).is_some_and(|retry| thread == 0 || retry.file_lookups < FILE_LOOKUPS_MAX)
     }

@@ -217,11 +217,11 @@ impl SubscriberHandler<'_> {
             if !is_source {
                 imports.cancel(*cell);
                 // A pending step may still begin a round.
-                rounds.is_retired = false;
+                rounds.are_former_sources_ended = false;
             }
             is_source || inbound.pending > 0
         });
-        if !rounds.is_retired {
+        if !rounds.are_former_sources_ended {
             self.retire_sources(rounds, group, now);
             // A mirror has one source at a time, so it pulls nothing until the former ones are retired. A member's
             // rounds are independent.
@@ -256,7 +256,7 @@ impl SubscriberHandler<'_> {
         let mut former = group.state().imports().sources().into_iter().filter(|(cell, _)| is_former(cell));
         let Some((source, step)) = former.find_map(|(cell, inbound)| Some((cell, step(cell, inbound)?)))
         else {
-            rounds.is_retired = true;
+            rounds.are_former_sources_ended = true;
             return;
         };
         if step == InstallStep::Install && group.state().is_shared() {

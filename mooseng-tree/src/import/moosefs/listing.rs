@@ -11,7 +11,8 @@ const FAST_DELAY_S: u32 = 3600;
 pub(in crate::import) struct Class {
     /// With its name in MooseFS, which may be invalid here.
     pub(in crate::import) definition: pb::StorageClass,
-    /// What the definition lacks, as phrases that a message continues with "the class NAME".
+    /// What the definition lacks, as phrases that a message continues with "the class NAME", as in "the export group of
+    /// the class gold".
     pub(in crate::import) omissions: Vec<&'static str>,
 }
 
@@ -41,6 +42,8 @@ impl<'a> Fields<'a> {
         // A goal that equals `keep` is left empty, as for a state without its own.
         let [create, archive] = ["create_labels", "arch_labels"]
             .map(|key| Some(self.goal(key)).filter(|goal| *goal != keep).unwrap_or_default());
+        // The letters say when a file is archived: `C` counts from its ctime, `A` from its atime, and `M` from its mtime. `P`
+        // counts for each chunk, and `F` archives at once.
         let mode = self.get("arch_mode").unwrap_or("C");
         let priority: u32 = self.get("priority").unwrap_or("0").parse().ok()?;
         let omissions = [
