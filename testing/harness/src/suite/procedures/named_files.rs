@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use crate::suite::machines::Machine;
 
 const DIRECTORIES: [&str; 4] = ["/etc/", "/var/lib/", "/usr/", "/sbin/"];
-const ABSENT: [&str; 8] = [
+const ABSENT: [&str; 10] = [
     // An earlier default, which still works.
     "/etc/mooseng/mooseng-chunkserver.toml",
     // The reader makes these.
@@ -21,6 +21,9 @@ const ABSENT: [&str; 8] = [
     // These exist only during a join, and while the package is removed.
     "/etc/mooseng/join.pending",
     "/etc/mooseng/enabled-units",
+    // Only the pods of the CSI driver have these.
+    "/etc/mooseng/csi",
+    "/var/lib/mooseng-csi",
 ];
 
 /// `machine` must have a master, a chunkserver and an S3 gateway.
