@@ -3,7 +3,7 @@
 //! After every log entry, each version of a file has one inode with one name, and each name belongs to one path. The
 //! names may lag behind [`Entry::visible`], because the leader must recall the clients' delegations before it changes
 //! them. A later log entry *materializes* them. The paths may lag behind the rename of a large directory
-//! ([`is_moving_paths`](crate::MetaState::is_moving_paths)).
+//! (`is_moving_paths`).
 
 use bytes::Bytes;
 use mooseng_types::{FileName, InodeId};

@@ -215,7 +215,7 @@ impl std::fmt::Debug for Arrived {
     }
 }
 
-/// The result of a [`StoreEffect`].
+/// The result of a `StoreEffect`.
 #[derive(Debug)]
 pub(super) enum StoreEvent {
     Opened(Box<(MetaState, Recovered)>),

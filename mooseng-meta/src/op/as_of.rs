@@ -87,7 +87,7 @@ impl Cuts<'_> {
         Some((below, view(below)?))
     }
 
-    /// Like [`Self::has_doubtful_holes`], for a chunk that had this row and tag at the snapshot.
+    /// Like `has_doubtful_holes`, for a chunk that had this row and tag at the snapshot.
     pub(crate) fn had_doubtful_holes(self, snapshot: SnapshotId, row: &ChunkRow, tag: ContentTag) -> bool {
         if !self.tables.chunk_table().keeps_doubtful_holes() || row.holes.is_empty() {
             return false;

@@ -171,7 +171,7 @@ impl Imports<'_> {
         })
     }
 
-    /// Whether [`Self::attach_staged`] would succeed.
+    /// Whether `attach_staged` would succeed.
     pub(crate) fn is_staged(self, source: CellId, wanted: &WantedExtent) -> bool {
         self.staged_for(source, wanted).is_some_and(|(_, row)| !row.is_uncommitted())
     }
@@ -246,7 +246,7 @@ impl ImportsMut<'_> {
         self.attach_staged_to(wanted.inode, source, wanted, holes)
     }
 
-    /// Like [`Self::attach_staged`], for a file whose id is not the one in the chunk's position.
+    /// Like `attach_staged`, for a file whose id is not the one in the chunk's position.
     pub(crate) fn attach_staged_to(
         &mut self,
         inode: InodeId,

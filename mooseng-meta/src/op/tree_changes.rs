@@ -9,7 +9,7 @@ use crate::key::{self, tree};
 use crate::tables::Trees;
 
 impl Trees<'_> {
-    /// Implements [`crate::MetaState::snapshot_changes`]. It reads at most `page` images, and ends early once it has
+    /// Implements `snapshot_changes`. It reads at most `page` images, and ends early once it has
     /// found as many objects. It omits what `is_known`, and the directories above that. It also returns the next
     /// cursor, which is empty at the end.
     pub(crate) fn changes_between(

@@ -24,7 +24,7 @@ impl<'a> SessionTable<'a> {
         !self.locks().files.is_empty() && self.tables.chunk(chunk).is_some_and(is_unfenced)
     }
 
-    /// Whether [`MetaState::is_unfenced`] holds for a chunk of this file.
+    /// Whether `is_unfenced` holds for a chunk of this file.
     #[must_use]
     pub fn has_unfenced_chunks(self, inode: InodeId) -> bool {
         self.locks()

@@ -21,12 +21,12 @@ impl Namespace<'_> {
         self.tables.need(inode).map(|row| row.attr(inode))
     }
 
-    /// Returns [`MetaState::attributes_at`] as an [`Attr`].
+    /// Returns [`Self::attributes_at`] as an [`Attr`].
     pub fn lookup(self, parent: InodeId, name: &FileName) -> Result<Attr, FsError> {
         self.attributes_at(parent, name).map(Attr::from)
     }
 
-    /// Returns [`MetaState::attributes`] as an [`Attr`].
+    /// Returns [`Self::attributes`] as an [`Attr`].
     pub fn getattr(self, inode: InodeId) -> Result<Attr, FsError> {
         self.attributes(inode).map(Attr::from)
     }

@@ -20,7 +20,7 @@ impl ChunkTable<'_> {
     }
 
     /// Returns up to `limit` copies and shards that a server should have, in ascending order after `after`. Returns
-    /// `None` until the index is [complete](MetaState::is_indexed).
+    /// `None` until the index is complete (`is_indexed`).
     #[must_use]
     pub fn replicas_on(
         self,
