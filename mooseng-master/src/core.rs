@@ -138,6 +138,7 @@ impl MasterCore {
             if group.cell() != CellId::ROOT {
                 group.region_handler().inherit_rtt(rtt);
             }
+            group.region_handler().update_voters_rtt(root, now.mono);
             group.tick(now);
             if !group.is_removed() {
                 group.clock_handler().poll(agreed);

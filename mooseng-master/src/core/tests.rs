@@ -229,6 +229,27 @@ fn timers_grow_while_the_group_serves() {
 }
 
 #[test]
+fn leader_serves_over_links_that_are_slower_than_configured() {
+    let mut wan = Wan::new(20, 0);
+    let local = wan.cores[0].node().timers();
+    for rtt_ms in [100, 200, 300] {
+        wan.rtt = Duration::from_millis(rtt_ms);
+        wan.pass(5 * SECOND);
+        let term = wan.term();
+        assert_eq!((wan.pass(30 * SECOND), wan.term()), (Duration::ZERO, term), "{rtt_ms} ms");
+    }
+
+    wan.cut = vec![(0, 1), (0, 2), (1, 0), (2, 0)];
+    wan.pass(10 * SECOND);
+    assert!(wan.serving().is_some_and(|at| at != 0));
+
+    wan.cut.clear();
+    wan.rtt = Duration::from_millis(20);
+    assert_eq!(wan.pass(5 * SECOND), Duration::ZERO);
+    assert!(wan.cores.iter().all(|core| core.node().timers() == local));
+}
+
+#[test]
 fn leader_returns_to_the_preferred_region_after_its_loss() {
     let mut wan = Wan::stretched();
     wan.cut = vec![(0, 1), (0, 2), (1, 0), (2, 0)];

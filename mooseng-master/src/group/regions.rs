@@ -19,6 +19,8 @@ pub(super) struct Regional {
     placement: LeaderPlacement,
     /// In other groups than the root's: the root group's round-trip time.
     inherited_rtt: Duration,
+    /// The longest measured round-trip time from this master to another voter.
+    voters_rtt: Duration,
     /// Whether, judging at its start, this master may ever have used the longer timers for masters in different
     /// regions. Its promises from before the restart may then be longer than local timers suggest.
     pub(super) was_stretched: bool,
@@ -38,6 +40,7 @@ impl Regional {
             manager: RegionManager::new(config.id.number(), config.region.clone()),
             placement: LeaderPlacement::default(),
             inherited_rtt: Duration::ZERO,
+            voters_rtt: Duration::ZERO,
             was_stretched,
         }
     }
@@ -90,12 +93,13 @@ impl Group {
     pub(super) fn poll_regions(&mut self, now: Now) {
         // A cell whose voters share a region keeps local timers for Raft. Its other timers still follow `rtt_max`,
         // because its mounts may be in any region.
-        let rtt = if self.assignment.is_some_and(|assignment| assignment.is_local) {
+        let configured = if self.assignment.is_some_and(|assignment| assignment.is_local) {
             Duration::ZERO
         } else {
             self.rtt_max()
         };
-        self.node.set_timers(raft_multiregion::timers(local_timers(&self.config), rtt));
+        let local = local_timers(&self.config);
+        self.node.set_timers(raft_multiregion::timers_for_links(local, configured, self.regional.voters_rtt));
         let regions = self.state.regions();
         // The probes also carry the clocks and the free space that the health check compares.
         let is_needed = self.knows_regions() || self.state.format_version() >= FormatVersion::OPERATIONS;
@@ -142,6 +146,14 @@ impl RegionHandler<'_> {
     /// Adopts the root group's round-trip time.
     pub(crate) fn inherit_rtt(&mut self, rtt: Duration) {
         self.regional.inherited_rtt = rtt;
+    }
+
+    /// Looks up the round-trip times to this group's voters. `root` is `None` in the root group, which measures them.
+    pub(crate) fn update_voters_rtt(&mut self, root: Option<&Group>, now: Duration) {
+        let manager = root.map_or(&self.regional.manager, Group::region_manager);
+        let voters = self.members.members.iter().filter(|member| member.voter);
+        let longest = voters.filter_map(|voter| manager.rtt_to(voter.id.number(), now)).max();
+        self.regional.voters_rtt = longest.unwrap_or_default();
     }
 
     /// Returns the command that corrects the recorded region of one master, if any is wrong.

@@ -40,6 +40,22 @@ pub fn timers(local: Timers, rtt: Duration) -> Timers {
     }
 }
 
+/// Returns the timers for voters whose round trips should take up to `configured`, and now take `measured`.
+///
+/// If the links are much slower than configured, the confirmations of a lease would arrive after its end, and the leader
+/// would serve no reads. The timers then allow for a third of the local election timeout. That makes a promise as long
+/// as the silence of every restarted voter, so no master has to remember that its links were slow.
+#[must_use]
+pub(crate) fn timers_for_links(local: Timers, configured: Duration, measured: Duration) -> Timers {
+    let usual = timers(local, configured);
+    if measured <= configured + local.election / 5 {
+        return usual;
+    }
+    let longer = timers(local, configured.max(local.election / 3));
+    // The reserve of disk space follows the configuration.
+    Timers { keep_bytes: usual.keep_bytes, ..longer }
+}
+
 /// Returns the longest promise that a voter with these local timers can ever have made. A promise is the time for which
 /// it helps elect no other leader after hearing from one.
 #[must_use]
@@ -162,6 +178,19 @@ mod tests {
             ["a", "b", "c"].map(|name| Region { name: name.into(), holds_data: name != "c" }).into();
         regions.layout.preferred = Some("a".into());
         regions
+    }
+
+    #[test]
+    fn slow_links_lengthen_no_promise_beyond_the_silence_after_a_restart() {
+        for election in [100, 250, 251, 1000, 10_000].map(|ms| ms * MS) {
+            let local = Timers::local(50 * MS, election, 1 << 20);
+            assert_eq!(timers_for_links(local, Duration::ZERO, election / 5), local);
+            let longer = timers_for_links(local, Duration::ZERO, 10 * election);
+            assert!(longer.promise() > 3 * local.promise() && longer.promise() <= 2 * election, "{longer:?}");
+            assert_eq!(longer.keep_bytes, local.keep_bytes);
+        }
+        let local = Timers::local(50 * MS, 250 * MS, 1 << 20);
+        assert_eq!(timers_for_links(local, 100 * MS, 900 * MS), timers(local, 100 * MS));
     }
 
     fn voter(region: &str, reach: usize) -> Candidate<'_> {

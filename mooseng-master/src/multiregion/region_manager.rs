@@ -258,6 +258,13 @@ impl RegionManager {
         if one == other { Some(Duration::ZERO) } else { pairs.filter_map(measured).min() }
     }
 
+    /// Returns the round-trip time from this master to another, while that link is up.
+    #[must_use]
+    pub(crate) fn rtt_to(&self, number: u64, now: Duration) -> Option<Duration> {
+        let peer = self.peers.get(&number)?;
+        if peer.fresh(now).is_some() { peer.rtt() } else { None }
+    }
+
     /// Returns the longest round-trip time that currently exists between two masters.
     #[must_use]
     pub fn longest_rtt(&self, now: Duration) -> Duration {

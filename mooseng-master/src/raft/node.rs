@@ -318,7 +318,9 @@ impl Node {
 
     /// Whether this master may stand for election now.
     fn may_campaign(&self, now: Duration) -> bool {
-        now >= self.silent_until && self.can_campaign() && !self.is_backlogged()
+        // A candidate votes for itself, and a promise under longer timers can outlast the present election timeout.
+        let may_vote = now >= self.silent_until && !self.lease.has_earlier_promise(now);
+        may_vote && self.can_campaign() && !self.is_backlogged()
     }
 
     /// Whether so much waits for the disk that this master takes on no more.

@@ -94,9 +94,14 @@ impl Lease {
         self.lost = None;
     }
 
+    /// As voter: whether a promise still holds that was made before the length last changed.
+    pub(super) fn has_earlier_promise(&self, now: Duration) -> bool {
+        now < self.promised_until
+    }
+
     /// As voter: whether a leader may still rely on this master for its lease.
     fn is_promised(&self, now: Duration) -> bool {
-        now < self.promised_until
+        self.has_earlier_promise(now)
             || self.last_contact.is_some_and(|last_contact| now < last_contact + self.length)
     }
 
@@ -399,6 +404,21 @@ mod tests {
         assert_eq!(votes(&mut node), [0; 0]);
         node.step(Duration::from_millis(600), from(3, MessageType::MsgRequestVote, 3));
         assert_eq!(votes(&mut node), [3]);
+    }
+
+    #[test]
+    fn voter_does_not_campaign_during_its_promise_when_timers_shrink() {
+        let mut node = node(3);
+        with_election(&mut node, 2000);
+        node.step(NOW, from(1, MessageType::MsgHeartbeat, 1));
+        with_election(&mut node, 250);
+        let campaigns_at = |ms: &u64| {
+            node.tick(Duration::from_millis(*ms));
+            drain_output(&mut node);
+            node.role() != Role::Follower
+        };
+        let first_campaign_ms = (10..3000).step_by(10).find(campaigns_at).unwrap();
+        assert!(first_campaign_ms >= 1200, "{first_campaign_ms} ms");
     }
 
     #[test]

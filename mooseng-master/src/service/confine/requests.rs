@@ -16,7 +16,7 @@ use crate::service::decoding::{decode, rejected};
 use crate::service::leases::delegation_conflicts;
 use crate::service::screen::{Screened, is_denial};
 
-/// The most sessions of one export in a cell. It is twice the number of connections that a master accepts.
+/// The most sessions of one export in a cell.
 const SESSIONS_MAX: usize = 8192;
 
 // `with_requests!` passes the table of all requests to this macro. A row that ends in `as operation` becomes an arm
