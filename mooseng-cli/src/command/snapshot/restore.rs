@@ -78,6 +78,10 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> Result<()> {
     mount.at(&rooted, |local| {
         path::refuse_links(&rooted, local)?;
         let snapshot = Snapshot::covering(local, &args.name)?;
+        // Scripts written for 0.3.0 rely on such a path to restore a renamed directory in its new place.
+        if is_renamed(snapshot.plan()?, &trees, &in_cell, &args.name) {
+            return restore_unmounted(args, &trees, &in_cell);
+        }
         restore_mounted(target, args, Mounted { local, shown: &args.path, snapshot })
     })
 }
@@ -124,11 +128,9 @@ fn restore_mounted(target: &Target, args: &RestoreArgs, mounted: Mounted<'_>) ->
             }
         }
     }
-    // If the snapshot lacks the path but the masters find the directory's inode there, the directory was renamed. The
-    // user then wants its old files, and not its removal.
-    let is_renamed = plan == Plan::Remove && trees.check_restore(&in_cell, &args.name).is_ok();
+    // The user of a renamed directory wants its old files, and not its removal.
     ensure!(
-        !is_renamed,
+        !is_renamed(plan, &trees, &in_cell, &args.name),
         "the snapshot has {} under another path: move it back first, or restore a directory above it",
         output::path(mounted.shown)
     );
@@ -136,6 +138,11 @@ fn restore_mounted(target: &Target, args: &RestoreArgs, mounted: Mounted<'_>) ->
     let (objects, safety) = restore_by_calls(&masters, directory, mounted, &terminal)?;
     drop(terminal);
     report(args, plan, objects, &safety)
+}
+
+/// Whether the snapshot lacks this path, but the masters find the directory's inode elsewhere in it.
+fn is_renamed(plan: Plan, trees: &Trees, directory: &[u8], snapshot: &str) -> bool {
+    plan == Plan::Remove && trees.check_restore(directory, snapshot).is_ok()
 }
 
 /// Returns the directory that is this many levels above a path.

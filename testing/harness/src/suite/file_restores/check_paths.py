@@ -178,6 +178,12 @@ refused("dave/d", "quota exceeded")
 refused("dave", "quota exceeded")
 restore("dave/file")
 
+print("a renamed directory, by its path from the file system root")
+sh(MOUNT, "mkdir -p team/old; echo first >team/old/file; mooseng snapshot create team monday")
+sh(MOUNT, "mv team/old team/new; echo second >team/new/file; mooseng sync team")
+sh(MOUNT, "mooseng snapshot restore :/team/new monday --yes")
+assert sh(MOUNT, "ls team; cat team/new/file") == "new\nfirst\n"
+
 print("an ordinary user")
 sh(HOME, "echo new | tee carol/own >carol/foreign")
 assert diff("carol monday", USER) == ["M foreign", "M own"]
