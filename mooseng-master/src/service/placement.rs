@@ -68,6 +68,7 @@ impl Placer<'_> {
             match self.decide_chain_change(LeasedChunk { state, chunk, row: &row, request: &request }, now)? {
                 ChainChange::AsRequested => {}
                 ChainChange::DropFull => request.failed_servers.append(&mut request.full_servers),
+                ChainChange::Abandon => request.nothing_written = true,
                 ChainChange::Renew => request.renew = true,
                 ChainChange::Join(server, replica) => {
                     let granted = row.granted;

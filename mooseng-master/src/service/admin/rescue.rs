@@ -20,6 +20,8 @@ use crate::service::decoding::{rejected, require_version};
 const REBUILDING: &str =
     "the masters are rebuilding it from the intact blocks of damaged replicas: run this again in a minute";
 
+const BEING_WRITTEN: &str = "a client is writing the chunk: repair continues when it has finished, or after `mooseng session evict SESSION`";
+
 /// The reply for a chunk whose open tail no server can measure.
 const UNKNOWN_LENGTH: &str = "only its copies know how much was appended to it: start a server that has one, or adopt its disk \
      with `mooseng disk add DIR`. If the disks are destroyed, use --force to give up the last appends and read the file's other chunks";
@@ -65,6 +67,9 @@ pub(crate) fn accept(
     let view = match chunk_state {
         ChunkState::Known { view, .. } => view,
         ChunkState::Encoded { view, code, .. } => return rejected(diagnose_shards(&view, code, name)),
+        _ if group.state().chunk(chunk).is_some_and(|row| row.lease.is_some()) => {
+            return rejected(BEING_WRITTEN.into());
+        }
         _ => return rejected(format!("no file has {chunk}")),
     };
     let mut choice = choose(&view, request.force, name);
@@ -96,7 +101,7 @@ fn choose(
     name: impl Fn(ServerId) -> String,
 ) -> Result<(ServerId, CopyState), String> {
     if view.leased {
-        return Err("a client is writing the chunk: repair continues when it has finished, or after `mooseng session evict SESSION`".into());
+        return Err(BEING_WRITTEN.into());
     }
     if view.listed.iter().chain(&view.unlisted).any(|(_, state)| matches!(state, CopyState::Good { .. })) {
         return Err("it has a good copy, and the others are rebuilt from it".into());

@@ -35,6 +35,8 @@ pub(in crate::service) enum ChainChange {
     Renew,
     /// This server joins with its replica.
     Join(ServerId, ReplicaId),
+    /// An empty chunk replaces the uncommitted one, whose data the holder then reports as lost.
+    Abandon,
 }
 
 /// A leased chunk, and its holder's request.
@@ -78,6 +80,7 @@ impl Placer<'_> {
         self.note_broken_link(lease, now.mono);
         match lease.row.layout.replicas(lease.chunk).find(|(server, _)| lease.is_full(*server)) {
             Some(full) => self.find_space(lease, full, now),
+            None if self.awaits_adopted_shard(lease, now.mono) => Ok(ChainChange::Abandon),
             None => Ok(self.rejoin(lease, now.mono).unwrap_or(ChainChange::AsRequested)),
         }
     }
@@ -110,6 +113,27 @@ impl Placer<'_> {
         }
         let server = self.cluster.registry.unlisted_copy(lease.chunk, lease.row, from, now)?;
         Some(ChainChange::Join(server, ReplicaId::full_copy(lease.chunk)))
+    }
+
+    /// Whether the writer of an erasure-coded chunk has too few servers left, and waits for one whose shard another
+    /// server has adopted. It cannot continue there: that server may have another shard of the chunk, and a disk that was
+    /// mounted anew refuses a writer with unsynced data.
+    fn awaits_adopted_shard(&self, lease: LeasedChunk<'_>, now: Duration) -> bool {
+        let Some(code) = lease.row.layout.code() else { return false };
+        let Some(complete_from) = lease.complete_from() else { return false };
+        let registry = &self.cluster.registry;
+        let mut failed: Vec<_> = lease.row.layout.replicas(lease.chunk).collect();
+        failed.retain(|(server, _)| lease.request.failed_servers.contains(&server.raw()));
+        if failed.len() <= usize::from(code.parity()) {
+            return false;
+        }
+        let is_up = |server: ServerId| registry.get(server).is_some_and(|known| known.is_up(now));
+        failed.retain(|(server, _)| !is_up(*server));
+        // An older shard is no sign of an adoption: a move off a full disk leaves one behind.
+        registry.replicas(lease.chunk).iter().any(|(holder, index, copy)| {
+            let is_awaited = failed.iter().any(|(_, shard)| shard.index() == *index);
+            is_awaited && is_up(*holder) && copy.version >= complete_from
+        })
     }
 
     /// Decides what happens to a chain whose server in `full` has no space. In order of preference, the full servers

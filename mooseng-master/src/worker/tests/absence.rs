@@ -207,3 +207,42 @@ fn length_of_an_open_tail_is_recovered_from_an_adopted_disk() {
     );
     assert!(site.verify_on_third(version));
 }
+
+#[test]
+fn coded_writer_stops_waiting_for_a_server_whose_shard_is_adopted() {
+    let mut site = Site::new();
+    site.start_third(Vec::new());
+    let class = pb::StorageClass { name: "coded".into(), keep: "@2+1".into(), ..Default::default() };
+    site.leader.call(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
+    let set = pb::SetClassRequest { name: "coded".into(), inodes: vec![site.inode], dry_run: false };
+    site.leader.call(9, &set).unwrap();
+    let ask = |site: &mut Site, failed: &[u32]| {
+        let request = pb::GrantWriteRequest {
+            meta: site.meta(),
+            inode: site.inode,
+            index: 1,
+            piece: 1 << 20,
+            failed_servers: failed.to_vec(),
+            acknowledged_version: Some(2),
+            ..Default::default()
+        };
+        site.leader.call(1, &request).unwrap()
+    };
+    let first = ask(&mut site, &[]);
+    site.chunk = first.chunk;
+    let position = first.servers.iter().position(|at| at.server == 2).unwrap();
+    let adopt = |site: &mut Site, version| {
+        let shard =
+            pb::CopyStatus { part: u32::try_from(position).unwrap() + 1, ..site.copy_in_doubt(version) };
+        let report = pb::ChunkReportRequest { server: 3, chunks: vec![shard], ..Default::default() };
+        site.leader.call(103, &report).unwrap();
+    };
+    site.pass_with_client(&[3], LONG);
+    assert_eq!(ask(&mut site, &[1, 2]).chunk, first.chunk, "the servers may return");
+    assert!(site.advice().unwrap_err().contains("session evict"));
+    adopt(&mut site, 1);
+    assert_eq!(ask(&mut site, &[1, 2]).chunk, first.chunk, "the shard has missed writes");
+    adopt(&mut site, 2);
+    assert_eq!(ask(&mut site, &[2]).chunk, first.chunk, "the writer can do without one shard");
+    assert!(ask(&mut site, &[1, 2]).fresh);
+}

@@ -4,6 +4,7 @@
 //! The default run kills one random pair of 4+2. `--full` tries every pair, and random sets for the other predefined codes.
 
 mod costs;
+mod stalled;
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -40,6 +41,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     println!("shard_loss: seed {seed}");
     let mut random = Random::seeded(seed);
     costs::costs(context.options(), &mut random)?;
+    stalled::writers(context.options(), &mut random)?;
     for code @ (data, parity) in CODES.into_iter().take(context.scale(1, CODES.len())) {
         let options = Options { chunkservers: data + parity, ..context.options() };
         let mut coded = Coded::start(&options, code, random.bytes(LENGTH))?;

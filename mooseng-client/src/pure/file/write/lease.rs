@@ -7,6 +7,7 @@
 
 mod faults;
 mod overwrite;
+mod shards;
 mod space;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -21,6 +22,7 @@ use mooseng_types::{
 };
 
 pub(crate) use self::faults::FaultOutcome;
+use self::shards::FailedShards;
 pub use self::space::ChainReport;
 use self::space::Shortage;
 use super::block_log::BlockLog;
@@ -127,8 +129,7 @@ pub(crate) struct WriteLease {
     pub(crate) blocks: BlockLog,
     /// For an erasure-coded chunk, the pieces that all shards have.
     pub(crate) pieces: Pieces,
-    /// For an erasure-coded chunk, the failed servers, whose shards are rebuilt after the commit.
-    given_up: BTreeSet<ServerId>,
+    failed_shards: FailedShards,
     /// Servers that have failed the new chunk. The masters may reach a region that this client does not.
     avoided: FailedServers,
     /// A grant has named failed servers. Even if it was refused, the version must rise before the next write, or
@@ -173,7 +174,7 @@ impl WriteLease {
             patch: None,
             blocks: BlockLog::default(),
             pieces: Pieces::default(),
-            given_up: BTreeSet::new(),
+            failed_shards: FailedShards::default(),
             avoided: FailedServers::default(),
             must_fence: false,
             may_be_outdated: false,
@@ -305,6 +306,7 @@ impl WriteLease {
         if grant.parts.is_some() && !self.is_newest(grant.chunk.identity()) {
             // Adopting a version changes the shards, so they must be synced again.
             self.synced = 0;
+            self.failed_shards.exchange();
         }
 
         // A grant at the old version fences nothing, so another request with `renew` follows. The first request does
@@ -313,12 +315,7 @@ impl WriteLease {
         let lacks_fence = self.must_fence && self.is_newest(grant.chunk.identity());
         self.must_fence = false;
         let lacks_space = self.shortage_remains(&grant);
-        // An empty address marks a server whose shard is no longer written.
-        for placement in &mut grant.servers {
-            if self.given_up.contains(&placement.server) {
-                placement.address.clear();
-            }
-        }
+        self.failed_shards.mark(&mut grant);
 
         self.grant = Some(Arc::new(grant));
         self.phase = Phase::Preparing { running: false };
@@ -353,7 +350,7 @@ impl WriteLease {
         self.prepared = false;
         self.pieces = Pieces::default();
         self.interrupted.clear();
-        self.given_up.clear();
+        self.failed_shards = FailedShards::default();
         self.blocks.drop_punches();
         GrantEffect::Reset { lost }
     }
@@ -422,6 +419,9 @@ impl WriteLease {
     pub(crate) fn confirm(&mut self, version: ChunkVersion, begun: Duration) {
         self.confirmed += 1;
         self.adopted = Some(version);
+        if let Some(grant) = &self.grant {
+            self.failed_shards.acknowledged(grant);
+        }
         self.intact_at = self.intact_at.max(begun);
         if matches!(self.shortage, Shortage::Refused(_)) {
             self.shortage = Shortage::None;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_types::{ChunkCause, Code, ServerId};
+use mooseng_types::{ChunkCause, ServerId};
 
 use super::{Copies, Phase, Shortage, WriteLease};
 use crate::pure::chunk::{Fault, Grant};
@@ -135,49 +135,6 @@ impl WriteLease {
             // Only this server may still have the data, so the chain is retried unchanged.
             self.params.renew = true;
             self.phase = Phase::Wanted;
-        }
-    }
-
-    /// Handles a failed shard request. As many servers may fail as there are parity shards.
-    fn shard_failed(
-        &mut self,
-        code: Code,
-        server: ServerId,
-        cause: ChunkCause,
-        now: Duration,
-    ) -> FaultOutcome {
-        let is_transient = match cause {
-            ChunkCause::Fenced | ChunkCause::TokenExpired | ChunkCause::TokenInvalid => {
-                self.phase = Phase::Wanted;
-                return FaultOutcome::Again;
-            }
-            ChunkCause::Interrupted if !self.is_unsynced() => {
-                self.params.renew = true;
-                self.phase = Phase::Wanted;
-                return FaultOutcome::Again;
-            }
-            ChunkCause::Busy
-            | ChunkCause::Garbled
-            | ChunkCause::Stopping
-            | ChunkCause::Unreachable
-            | ChunkCause::Silent => true,
-            _ => false,
-        };
-        let may_give_up_shard = self.given_up.len() < usize::from(code.parity());
-        // A server with a transient fault is retried until its grace period is over, and beyond that if no further
-        // shard can be spared.
-        if is_transient
-            && !(self.failures.grace_is_over(server, cause, now, self.timers) && may_give_up_shard)
-        {
-            FaultOutcome::Again
-        } else if may_give_up_shard {
-            self.given_up.insert(server);
-            self.exclude(server);
-            FaultOutcome::Again
-        } else if cause == ChunkCause::Full && self.ask_for_space(server, now) {
-            FaultOutcome::Again
-        } else {
-            FaultOutcome::NoWritableCopy
         }
     }
 

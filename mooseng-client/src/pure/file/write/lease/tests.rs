@@ -125,3 +125,115 @@ fn grant_that_was_requested_before_a_lapse_is_requested_again() {
     lease.begin_grant();
     assert_eq!((lease.granted(granted()), lease.phase), (GrantEffect::Continues, Phase::Held));
 }
+
+/// The writer of a `2+1` chunk on servers 1 to 3, with one acknowledged write.
+struct CodedWriter {
+    lease: WriteLease,
+    version: u32,
+    now: Duration,
+}
+
+impl CodedWriter {
+    fn new() -> Self {
+        let mut writer = Self { lease: WriteLease::new(1), version: 0, now: Duration::ZERO };
+        writer.renew();
+        writer.acknowledge();
+        writer
+    }
+
+    /// Grants the next version. Returns the servers that the request has named.
+    fn renew(&mut self) -> Vec<u32> {
+        self.version += 1;
+        self.repeat_grant()
+    }
+
+    fn repeat_grant(&mut self) -> Vec<u32> {
+        let failed = self.lease.begin_grant().failed;
+        let place = |raw| Placement { server: ServerId::from_raw(raw), address: format!("s{raw}") };
+        let parts = Some(GrantedShards { code: Code::new(2, 1).unwrap(), tokens: Vec::new() });
+        let version = ChunkVersion::from_raw(self.version);
+        let chunk = ChunkRef { chunk: ChunkId::from_raw(1), version, token: Bytes::new() };
+        let grant = Grant { chunk, servers: (1..=3).map(place).collect(), parts };
+        let fresh = self.version == 1;
+        self.lease.granted(Granted {
+            grant,
+            valid_length: CHUNK_SIZE,
+            inline: None,
+            fresh,
+            attr: None,
+            below: None,
+        });
+        failed.into_iter().map(ServerId::raw).collect()
+    }
+
+    fn acknowledge(&mut self) {
+        self.lease.confirm(ChunkVersion::from_raw(self.version), self.now);
+    }
+
+    /// Fails requests at a server until its grace period is over.
+    fn fail(&mut self, server: u32, cause: ChunkCause) -> FaultOutcome {
+        let grant = self.lease.grant.clone().unwrap();
+        let fault = Fault { server: Some(ServerId::from_raw(server)), cause };
+        self.lease.failed(&grant, fault, self.now);
+        self.now += Duration::from_secs(10);
+        self.lease.failed(&grant, fault, self.now)
+    }
+
+    fn written_servers(&self) -> Vec<usize> {
+        self.lease.grant.as_ref().unwrap().reachable().map(|(place, _)| place + 1).collect()
+    }
+}
+
+#[test]
+fn coded_writer_tries_each_server_that_has_missed_nothing() {
+    let mut writer = CodedWriter::new();
+    writer.fail(1, ChunkCause::Unreachable);
+    assert_eq!(writer.renew(), [1]);
+    assert_eq!(writer.written_servers(), [2, 3]);
+    writer.fail(2, ChunkCause::Unreachable);
+    assert_eq!(writer.renew(), [1, 2]);
+    assert_eq!(writer.written_servers(), [1, 3]);
+    writer.fail(1, ChunkCause::Silent);
+    writer.renew();
+    assert_eq!(writer.written_servers(), [2, 3]);
+
+    // Server 2 returns without its unsynced data, so only server 1 can help.
+    assert_eq!(writer.fail(2, ChunkCause::Interrupted), FaultOutcome::Again);
+    writer.renew();
+    writer.fail(1, ChunkCause::Unreachable);
+    writer.renew();
+    assert_eq!(writer.written_servers(), [1, 3]);
+    assert_eq!(writer.fail(1, ChunkCause::Interrupted), FaultOutcome::NoWritableCopy);
+}
+
+#[test]
+fn coded_writer_never_returns_to_a_shard_that_has_missed_a_write() {
+    for is_reply_late in [false, true] {
+        let mut writer = CodedWriter::new();
+        writer.fail(1, ChunkCause::Unreachable);
+        writer.renew();
+        if !is_reply_late {
+            writer.acknowledge();
+        }
+        writer.fail(2, ChunkCause::Silent);
+        if is_reply_late {
+            writer.acknowledge();
+        }
+        writer.renew();
+        writer.fail(2, ChunkCause::Silent);
+        assert_eq!(writer.renew(), [1, 2]);
+        assert_eq!(writer.written_servers(), [2, 3]);
+    }
+}
+
+#[test]
+fn coded_writer_changes_its_servers_only_under_a_new_version() {
+    let mut writer = CodedWriter::new();
+    writer.fail(1, ChunkCause::Stopping);
+    writer.repeat_grant();
+    assert_eq!(writer.lease.phase, Phase::Wanted, "the incomplete shard would have the committed version");
+    writer.renew();
+    writer.fail(2, ChunkCause::Silent);
+    writer.repeat_grant();
+    assert_eq!(writer.written_servers(), [2, 3]);
+}
