@@ -1,5 +1,6 @@
 //! Measures EC4+2 on real servers: bytes stored per file byte, and bytes read to rebuild two lost shards.
 
+use std::path::Path;
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
@@ -20,7 +21,7 @@ pub(super) fn costs(options: Options, random: &mut Random) -> Result<()> {
     let options = Options { chunkservers: SERVERS, ..options };
     let mut coded = Coded::start(&options, (4, 2), random.bytes(LENGTH as usize))?;
     let (cluster, file) = (&coded.cluster, options.mount.join("0"));
-    let stored = |index| tree::disk_bytes(&options.data.join(name(index)).join("disk"));
+    let stored = |index| stored_bytes(&options.data.join(name(index)).join("disk"));
     let stored: Vec<u64> = (0..SERVERS).map(stored).collect::<io::Result<_>>()?;
     let ratio = stored.iter().sum::<u64>() as f64 / LENGTH as f64;
     println!("shard_loss: 4+2 stores {ratio:.4} bytes for each byte");
@@ -38,6 +39,12 @@ pub(super) fn costs(options: Options, random: &mut Random) -> Result<()> {
     ensure!(read_direct(&file)? == coded.content, "the rebuilt shards decode to wrong data");
     coded.cluster.kill_all();
     Ok(fs::remove_dir_all(&options.data)?)
+}
+
+/// Returns the space that a disk uses, without its probe, which grows to 1 MiB whenever the machine is slow.
+fn stored_bytes(disk: &Path) -> io::Result<u64> {
+    let probe = fs::metadata(disk.join("incoming/probe")).map_or(0, |file| file.len());
+    Ok(tree::disk_bytes(disk)?.saturating_sub(probe))
 }
 
 /// Returns the bytes that all chunkservers have sent for reads.
