@@ -204,7 +204,7 @@ pub(super) fn begin_shards(file: &mut File, start: &[u8], disk: &Path, data_shar
     })
 }
 
-fn data_files(disk: &Path) -> Result<BTreeSet<PathBuf>> {
+pub(super) fn data_files(disk: &Path) -> Result<BTreeSet<PathBuf>> {
     let mut files = BTreeSet::new();
     for directory in fs::read_dir(disk)? {
         let directory = directory?;

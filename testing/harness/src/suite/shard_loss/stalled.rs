@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use super::{LENGTH, LIMIT, WRITTEN_BEFORE, name};
 use crate::cluster::{Cluster, Options};
 use crate::random::Random;
-use crate::suite::erasure_coding::{begin_shards, encode_only_directly, info, read_direct};
+use crate::suite::erasure_coding::{begin_shards, data_files, encode_only_directly, info, read_direct};
 use crate::{shell, wait};
 
 /// Longer than the writer takes to give up one of the servers.
@@ -28,14 +28,16 @@ pub(super) fn writers(options: Options, random: &mut Random) -> Result<()> {
     shell::stdout(cluster.mooseng(&["file", "class", "--set", "coded"]).arg(&options.mount))?;
     let content = random.bytes(LENGTH);
 
-    for (returning, absent) in [(name(0), name(1)), (name(1), name(0))] {
-        let path = options.mount.join(&returning);
-        let restart = |cluster: &mut Cluster| cluster.restart(&returning);
+    // The writer gives up the server with the lower shard first.
+    for (returning, absent) in [(0, 1), (1, 0)] {
+        let path = options.mount.join(returning.to_string());
+        let restart = |cluster: &mut Cluster| cluster.restart(&victims_by_shard(cluster)?[returning]);
         let written = write_through_outage(&mut cluster, &path, &content, restart)
-            .with_context(|| format!("only {returning} returns"))?;
-        ensure!(written.status.success(), "the writer fails after {returning} returned: {written:?}");
-        ensure!(read_direct(&path)? == content, "data differs after {returning} returned");
-        cluster.restart(&absent)?;
+            .with_context(|| format!("only victim {returning} returns"))?;
+        ensure!(written.status.success(), "the writer fails after victim {returning} returned: {written:?}");
+        ensure!(read_direct(&path)? == content, "data differs after victim {returning} returned");
+        let victims = victims_by_shard(&cluster)?;
+        cluster.restart(&victims[absent])?;
         wait::until(LIMIT, "all shards", || Ok(info(&cluster, &path)?.is_coded(2, 1)))?;
     }
 
@@ -80,6 +82,18 @@ fn write_through_outage(
     remedy(cluster)?;
     wait::until(LIMIT, "the writer to finish", || Ok(writer.try_wait()?.is_some()))?;
     Ok(writer.wait_with_output()?)
+}
+
+/// Returns the first two servers, in the order of their shards of the newest chunk.
+fn victims_by_shard(cluster: &Cluster) -> Result<Vec<String>> {
+    let mut victims = Vec::new();
+    for server in [name(0), name(1)] {
+        let files = data_files(&cluster.data().join(&server).join("disk"))?;
+        let newest = files.iter().filter_map(|file| file.file_name()).max().context("no shard")?;
+        victims.push((newest.to_owned(), server));
+    }
+    victims.sort();
+    Ok(victims.into_iter().map(|(_, server)| server).collect())
 }
 
 fn adopt_disks(cluster: &mut Cluster) -> Result<()> {
