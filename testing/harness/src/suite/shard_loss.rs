@@ -1,4 +1,4 @@
-//! Kills any m of k+m chunkservers during a write and a read: there must be no error, the data must be right, and every
+//! Kills or freezes any m of k+m chunkservers during a write and a read: there must be no error, the data must be right, and every
 //! shard must be rebuilt. With one more server dead, a read must fail in time, and work again when one returns.
 //!
 //! The default run kills one random pair of 4+2. `--full` tries every pair, and random sets for the other predefined codes.
@@ -13,6 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
 
 use super::erasure_coding::{begin_shards, encode_only_directly, info, read_direct};
 use super::{Context, Outcome};
@@ -28,6 +29,13 @@ const LENGTH: usize = 17_000_001;
 const WRITTEN_BEFORE: usize = 12 << 20;
 /// Bytes read before the servers are killed.
 const BEFORE: usize = 2 << 20;
+
+/// How servers fail. A frozen one refuses no connection, like a machine without power.
+#[derive(Clone, Copy)]
+enum Failure {
+    Killed,
+    Frozen,
+}
 
 /// A cluster with one server per shard, and the content of all its files.
 struct Coded {
@@ -52,12 +60,16 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         }
         for (round, dead) in losses.iter().enumerate() {
             coded
-                .lose(round, dead)
+                .lose(round, dead, Failure::Killed)
                 .with_context(|| format!("{data}+{parity} without {dead:?}, seed {seed}"))?;
         }
+        let frozen = &losses[0];
+        coded
+            .lose(losses.len(), frozen, Failure::Frozen)
+            .with_context(|| format!("{data}+{parity} with {frozen:?} frozen, seed {seed}"))?;
         coded.lose_too_many().with_context(|| format!("{data}+{parity} with one more dead"))?;
         println!(
-            "shard_loss: {data}+{parity}: {} sets of {parity} servers killed, and one of {}",
+            "shard_loss: {data}+{parity}: {} sets of {parity} servers killed, one frozen, and one of {} killed",
             losses.len(),
             parity + 1
         );
@@ -90,26 +102,36 @@ impl Coded {
         Ok(coded)
     }
 
-    /// Kills servers while the next file is written and the last round's file, whose lost shards were rebuilt, is read.
-    fn lose(&mut self, round: usize, dead: &[String]) -> Result<()> {
+    /// Fails servers while the next file is written and the last round's file, whose lost shards were rebuilt, is read.
+    fn lose(&mut self, round: usize, dead: &[String], failure: Failure) -> Result<()> {
         let [old, new] = [round, round + 1].map(|number| self.cluster.mount_point().join(number.to_string()));
         let disk = self.cluster.data().join(&dead[0]).join("disk");
         let mut reader = File::options().read(true).custom_flags(libc::O_DIRECT).open(old)?;
         let (mut writer, mut seen) = (File::create(&new)?, vec![0; LENGTH]);
         begin_shards(&mut writer, &self.content[..WRITTEN_BEFORE], &disk, self.code.0)?;
         reader.read_exact(&mut seen[..BEFORE])?;
-        dead.iter().try_for_each(|server| self.cluster.kill(server))?;
-        writer
-            .write_all(&self.content[WRITTEN_BEFORE..])
-            .and_then(|()| writer.sync_all())
-            .context("write")?;
+        for server in dead {
+            match failure {
+                Failure::Killed => self.cluster.kill(server)?,
+                Failure::Frozen => shell::signal(self.cluster.pid(server)?, Signal::STOP),
+            }
+        }
+        let rest = self.content[WRITTEN_BEFORE..].to_vec();
+        let writing = std::thread::spawn(move || writer.write_all(&rest).and_then(|()| writer.sync_all()));
+        wait::until(LIMIT, "the writer to finish", || Ok(writing.is_finished()))?;
+        writing.join().ok().context("the writer panicked")?.context("write")?;
         reader.read_exact(&mut seen[BEFORE..]).context("read")?;
-        drop((reader, writer));
+        drop(reader);
         ensure!(
             seen == self.content && read_direct(&new)? == self.content,
             "data differs from what was written"
         );
-        dead.iter().try_for_each(|server| self.cluster.restart(server))?;
+        for server in dead {
+            match failure {
+                Failure::Killed => self.cluster.restart(server)?,
+                Failure::Frozen => shell::signal(self.cluster.pid(server)?, Signal::CONT),
+            }
+        }
         self.await_all_shards(&new)
     }
 

@@ -1,5 +1,6 @@
 //! The failure history of a lease: retry backoff, and grace periods for servers that may return. Pure.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_types::{ChunkCause, ServerId};
@@ -21,8 +22,15 @@ pub(crate) struct FailureHistory {
     pub(crate) not_before: Duration,
     pause: Duration,
     pub(crate) cause: Option<ChunkCause>,
-    /// A server with a transient fault, when it began, and its grace period.
-    waiting_for: Option<(ServerId, Duration, Duration)>,
+    /// Each server has its own period. With a shared one, two servers that fail in turn would restart it for ever.
+    grace_periods: BTreeMap<ServerId, GracePeriod>,
+}
+
+/// The time for which a server with a transient fault is retried.
+#[derive(Debug)]
+struct GracePeriod {
+    start: Duration,
+    length: Duration,
 }
 
 impl FailureHistory {
@@ -42,20 +50,16 @@ impl FailureHistory {
         timers: Timers,
     ) -> bool {
         let grace = if cause == ChunkCause::Unreachable { timers.unreachable_grace() } else { GRACE };
-        match &mut self.waiting_for {
-            Some((other, since, longest)) if *other == server => {
-                // A server that announced its shutdown keeps the longer period once it is unreachable.
-                *longest = grace.max(*longest);
-                now.saturating_sub(*since) >= *longest
-            }
-            _ => {
-                self.waiting_for = Some((server, now, grace));
-                // The backoff for another server does not carry over.
-                self.pause = PAUSE_FIRST;
-                self.not_before = now + PAUSE_FIRST;
-                false
-            }
-        }
+        let Some(period) = self.grace_periods.get_mut(&server) else {
+            self.grace_periods.insert(server, GracePeriod { start: now, length: grace });
+            // The backoff for another server does not carry over.
+            self.pause = PAUSE_FIRST;
+            self.not_before = now + PAUSE_FIRST;
+            return false;
+        };
+        // A server that announced its shutdown keeps the longer period once it is unreachable.
+        period.length = grace.max(period.length);
+        now.saturating_sub(period.start) >= period.length
     }
 
     /// Whether the last attempt was recent.
@@ -87,5 +91,16 @@ mod tests {
         assert!(failures.not_before > now + PAUSE_FIRST);
         assert!(!failures.grace_is_over(second, cause, now, Timers::default()));
         assert_eq!(failures.not_before, now + PAUSE_FIRST);
+    }
+
+    #[test]
+    fn grace_ends_for_servers_that_fail_in_turn() {
+        let mut failures = FailureHistory::default();
+        let mut is_over = |server, seconds| {
+            let now = Duration::from_secs(seconds);
+            failures.grace_is_over(ServerId::from_raw(server), ChunkCause::Busy, now, Timers::default())
+        };
+        assert_eq!([is_over(1, 0), is_over(2, 2), is_over(1, 4), is_over(2, 4)], [false, false, true, false]);
+        assert!(is_over(2, 5));
     }
 }

@@ -93,8 +93,9 @@ impl WriteLease {
             | ChunkCause::Silent => Shard::Complete,
             _ => Shard::Unusable,
         };
-        let is_transient = shard == Shard::Complete;
-        if is_transient && !self.failures.grace_is_over(server, cause, now, self.timers) {
+        // A silent server has had its time already, as in a chain.
+        let gets_grace = shard == Shard::Complete && cause != ChunkCause::Silent;
+        if gets_grace && !self.failures.grace_is_over(server, cause, now, self.timers) {
             return FaultOutcome::Again;
         }
         // Requests that were in flight repeat the fault.

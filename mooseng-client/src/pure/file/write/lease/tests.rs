@@ -237,3 +237,13 @@ fn coded_writer_changes_its_servers_only_under_a_new_version() {
     writer.repeat_grant();
     assert_eq!(writer.written_servers(), [2, 3]);
 }
+
+#[test]
+fn coded_writer_gives_up_a_silent_server_at_once() {
+    let mut writer = CodedWriter::new();
+    let grant = writer.lease.grant.clone().unwrap();
+    let fault = Fault { server: Some(ServerId::from_raw(2)), cause: ChunkCause::Silent };
+    writer.lease.failed(&grant, fault, writer.now);
+    assert_eq!(writer.renew(), [2]);
+    assert_eq!(writer.written_servers(), [1, 3]);
+}
