@@ -150,10 +150,7 @@ impl Config {
         ];
         // The client's settings are those of `client`, then this gateway's shares of memory unless `client` sets them,
         // and last the fixed ones.
-        let given = self
-            .client
-            .iter()
-            .map(|(key, value)| (key.clone(), value.as_str().map_or_else(|| value.to_string(), Into::into)));
+        let given = self.client.iter().map(|(key, value)| (key.clone(), option_text(value)));
         let shares = [
             ("write_buffer_bytes", self.memory().write_buffer()),
             ("read_ahead_bytes", self.memory().read_ahead()),
@@ -163,5 +160,26 @@ impl Config {
         let keys: Vec<_> =
             given.chain(shares).chain(fixed.map(|(key, value)| (key.into(), value.into()))).collect();
         Ok(FileSystem::connect_as_instance(name, self.client_config.as_deref(), &keys)?.no_follow())
+    }
+}
+
+/// Returns a value in the form of a command-line option, where commas separate the items of a list.
+fn option_text(value: &toml::Value) -> String {
+    match value {
+        toml::Value::String(text) => text.clone(),
+        toml::Value::Array(items) => items.iter().map(option_text).collect::<Vec<_>>().join(","),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_table_takes_lists() {
+        let table: toml::Table = "masters = ['a:1', 'b:2']\nretry_ms = 5".parse().unwrap();
+        assert_eq!(option_text(&table["masters"]), "a:1,b:2");
+        assert_eq!(option_text(&table["retry_ms"]), "5");
     }
 }
